@@ -79,6 +79,8 @@ def _build_alert(params: RequestApprovalInput, request: OpenGate, *, is_encrypte
 
     The key, and with it the ID of the sending workflow, includes the time of the request. So a retry of the activity
     sends nothing twice, but a request that is made again after a reset is announced again.
+
+    `params.request` has the step's arguments, whereas `request` is the ledger's record of the request for approval.
     """
     tool = format_tool_name(params.tool)
     # Masking comes first, because an escape could keep it from recognizing the copy of a secret.

@@ -11,6 +11,8 @@ message twice. How long the retries last depends on the message:
 This is workflow code, and recorded histories must replay. A change to which activities, timers or child workflows are
 started, or to their order, needs a new `Patch`. Checking a patch writes a marker, so each check is the last term of its
 condition and must stay there.
+
+The activity and the workflow here carry every type of alert. `SweepAlertInput` is not only for the sweeper's.
 """
 
 from __future__ import annotations
@@ -131,9 +133,13 @@ class AlertDispatcher:
     Each channel delivers one alert at a time. `progress.told` records the channels that may have an open incident, and
     only those get the all-clear.
 
+    `progress` belongs to `reconciliation/_reconciler.py`, and survives continue-as-new. This class writes only its
+    `group_key` and `told`. The reconciler also adds all channels to `told` when an operator corrects a dispute.
+
     Attributes:
-        delivery_errors: The error for each channel that failed to deliver the last alert.
-        was_interrupted: Whether an alert was cancelled before every channel delivered it.
+        delivery_errors: The error for each channel that failed to deliver the last alert. The Web UI shows them.
+        was_interrupted: Whether an alert was cancelled before every channel delivered it. The reconciler reads this
+            before continue-as-new, to make the next run send the alert again.
     """
 
     def __init__(self, params: ReconcileInput, send: _AlertSender, progress: ReconciliationProgress) -> None:
@@ -154,6 +160,7 @@ class AlertDispatcher:
         log(alert.text)
         self._deliveries = [task for task in self._deliveries if not task.done()]
         idle = [name for name in status.channels if name not in self._busy_channels]
+        # Without the patch, one channel that is still retrying holds the alert back from all channels.
         if not self._deliveries or (idle and Patch.ALERT_IDLE_CHANNELS.is_active()):
             self._busy_channels.update(idle)
             self._deliveries.append(asyncio.create_task(self._send_to_channels(status, idle, alert)))
@@ -173,6 +180,7 @@ class AlertDispatcher:
         """Notify the channels that received an alert that no step is unresolved, and of any disputed ones.
 
         Once the saga `has_news`, a failing channel is not waited for, because the others may need the next alert.
+        News is whatever makes the reconciliation go on, such as an Update that corrects a decision.
         After `Pace.alert_for`, another workflow retries the channel on `queue`, so that this one can end.
         """
         alert = self._build_alert(status, number=0)

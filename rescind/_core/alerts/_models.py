@@ -1,6 +1,17 @@
 """Alert models and their text, the alert channel protocol, and the alert and retry schedule.
 
 The models are public, and are stored in workflow histories, so their fields must keep their names and meanings.
+
+An `Alert` has no field for its type. The code tells the types apart by these fields:
+
+| Type | `saga` | `effects` (steps) | `questions` (findings) | Reminders and all-clear |
+|---|---|---|---|---|
+| Unresolved steps | set | the steps | none | yes |
+| A saga that has stopped past its `pivot` | set | any steps | one | yes |
+| A notice, or a request for approval | set | none | one, and no `pivot` | no |
+| Findings of the sweeper or of a worker | None | none | the findings | yes |
+
+`number` counts an incident's alerts from 1, but 0 marks its last one. So `if alert.number` means "not the last alert".
 """
 
 from __future__ import annotations

@@ -107,6 +107,11 @@ async def _is_superseded(runtime: WorkerRuntime, notice: Notice) -> bool:
 
 
 def _describe_notice(notice: Notice) -> SweepFinding:
+    """Return the notice's finding. Its key also becomes the alert's `group_key`, on which users' channels rely.
+
+    A `NoticeText` in `cause` is a finished finding, as `worker/_step_notices.py` builds. Any other `cause` says why a
+    rollback has passed undeclared calls, and a commit's notice has none.
+    """
     if isinstance(notice.cause, NoticeText):
         return SweepFinding(**notice.cause.model_dump())
     return _describe_untracked_calls(notice) if notice.untracked_calls else _describe_undone_results(notice)

@@ -85,7 +85,7 @@ def _choose_with_items(excerpt: _Excerpt, layout: Layout) -> None:
 
 def _choose_without_items(excerpt: _Excerpt, layout: Layout) -> None:
     """Shorten an all-clear, whose footer has a line for each step that was resolved."""
-    if not excerpt.keep(layout.headline):
+    if not excerpt.keep(layout.headline):  # it is always kept, so this only asks whether it fits
         excerpt.cut(layout.headline)
     _keep_urgent_header(excerpt, layout)
     for line in layout.list_lines():

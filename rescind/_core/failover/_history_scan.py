@@ -45,8 +45,8 @@ class HistoryScan:
         since: No write before this time is missing.
         skip_unreadable: Ignore the histories for which the client lacks a codec or key.
         task_queues: The only task queues that can have sagas, or None for all.
-        scanned: The IDs of the runs that an earlier pass found to have nothing to restore.
-        save: Stores the IDs of more such runs.
+        scanned: The IDs of the runs that an earlier pass found to have nothing to restore. They are not read.
+        save: Stores the IDs of more such runs. It raises if the repair's pause is over, which ends the scan.
     """
 
     client: Client
@@ -68,6 +68,7 @@ class HistoryScan:
         found: list[SagaActivity] = []
 
         async def read_runs() -> None:
+            """Take runs from `runs`, which all readers share, until none is left."""
             try:
                 while runs:
                     found.extend(await self._scan_run(runs.pop()))

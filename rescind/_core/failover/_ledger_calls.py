@@ -2,6 +2,8 @@
 
 Each method calls one SQL function with positional arguments. The results are decoded into the dataclasses below by
 field name, and `RestoredStep` is read by field name in `ledger/failover.sql`, so a rename must change both sides.
+
+`RestoreCalls` is a base class of the public `Ledger`, so the names and parameters of its methods must stay.
 """
 
 import asyncio
@@ -321,7 +323,10 @@ class RestoreCalls(LedgerConnection):
 
 
 def _encode_step(at: EffectAddress, step: RestoredStep, encryption: EncryptionConfig) -> tuple[object, ...]:
-    """Return the first five arguments of `restore_attempt` and `restore_step`."""
+    """Return the first five arguments of `restore_attempt` and `restore_step`.
+
+    A new field of `RestoredStep` that can hold the application's data is sent in plain text, unless `encrypt` lists it.
+    """
     fields = step.model_dump(mode="json", exclude={"request", "result"})
     fields["labels"] = dump_labels(step.labels, encryption)
     document = JsonDocument(

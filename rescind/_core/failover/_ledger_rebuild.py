@@ -76,9 +76,10 @@ class LedgerRebuilder:
     """Merges the timelines of all steps with the sagas' own writes: locks, open requests, seals and claims.
 
     Attributes:
-        restored: The IDs of the sagas of which a write was missing.
+        restored: The IDs of the sagas of which a write was missing. Each `StepTimeline` adds to this set too. It also
+            steers the repair, because a saga's report is stored again only if the saga is in it by then.
         handed_over: The new states of the steps whose history could not be replayed, by key.
-        open_steps: These, and the steps that got an attempt with an unknown outcome, which are `intended`.
+        open_steps: The same, plus the steps that got an attempt with an unknown outcome, which are `intended`.
     """
 
     def __init__(self, ledger: Ledger, namespace_id: str) -> None:
@@ -127,7 +128,10 @@ class LedgerRebuilder:
         ]
 
     def _list_saga_writes(self, activities: Sequence[SagaActivity]) -> list[Write]:
-        """Return a write for each successful activity without a `role`, except for superseded approval requests."""
+        """Return a write for each successful activity that changes no step, except for superseded approval requests.
+
+        The write does nothing unless `_restore_other_write` or `_restore_saga_state` has a case for the activity.
+        """
         requests = [item for item in activities if item.name == REQUEST_APPROVAL_ACTIVITY.name]
         latest = {self._address(item): item for item in requests}
         superseded = {id(item) for item in requests if latest[self._address(item)] is not item}
@@ -206,7 +210,7 @@ class LedgerRebuilder:
     async def _restore_other_write(self, activity: SagaActivity) -> bool:
         """Restore a lock, an open run's approval, a `keep`, a requested undo or a workflow's call to a compensation.
 
-        Return True if the write is known to have been missing, which only the last two can tell.
+        Return True if the write is known to have been missing. Only the cases that call `restore_facts` can tell that.
         """
         ledger = self._ledger
         address = self._address(activity)

@@ -3,6 +3,9 @@
 For example, `bill#1` was declined past the pivot, an operator approved another call, and `bill#2` succeeded. A reset
 takes the same path only if the journal has that decision, and has it before `bill#2`. Otherwise it would bill again. A
 closed workflow's decisions count too, because a reset is how an operator finishes it.
+
+A "decision" here is a vote on a request, unlike in `_step_timeline.py`. A request asks either for an approval before a
+call, or what to do about a failed step. The second kind has `has_failed` in its input.
 """
 
 from __future__ import annotations
@@ -76,7 +79,7 @@ def select_decisions(
         has_failed: Whether the step still counted as failed. If not, a reset has called it again after any request.
         is_confirmed: Whether an operator has confirmed the step.
     """
-    asked: list[SagaActivity] = []
+    asked: list[SagaActivity] = []  # a request, followed by the later activities that report its state
     for activity in filter(get_request_state, activities):
         is_request = activity.name == REQUEST_APPROVAL_ACTIVITY.name
         if is_request and get_request_state(activity) is GateState.WAITING:

@@ -104,7 +104,12 @@ _EXPIRED_HOLD_SECONDS = 1e-6
 class StepTimeline:
     """One step's activities and journal. The ID of its saga is added to `restored` if a write was missing.
 
-    A method that `_plan_write` wraps returns True if the ledger lacked its write.
+    A method that `_plan_write` wraps returns True if the ledger lacked its write. These terms differ:
+
+    - A decision is an operator's action on the step, such as `confirm`. A vote answers a request for approval.
+    - A claim is the activity with which an undo workflow takes the saga over.
+    - `is_new` is worked out while planning: the journal has not had this state since the last decision.
+    - `is_lost` is the ledger's answer to a write: it lacked the write, and has accepted it.
 
     Attributes:
         address: The step's address in the ledger.
@@ -182,7 +187,8 @@ class StepTimeline:
         writes += self._list_call_writes(calls, known_states)
 
         # An undo shows that a step exists, even a quick one whose workflow task had not ended. If the writes above
-        # have not given such a step any state, only an operator can find out what it did.
+        # have not given such a step any state, only an operator can find out what it did. `unless` lists every state,
+        # so the step is handed over only if it still has no row.
         if self._ledger_state is None and any(_is_undo(item) or _is_claim(item) for item in self._all):
             hand_over_if_unknown = partial(self._hand_over, unless=list(RecordState))
             writes.append(self._plan_write(_get_time(self._all[-1]), hand_over_if_unknown))
@@ -308,6 +314,7 @@ class StepTimeline:
         if step.state is RecordState.UNDONE:
             if not is_new:
                 return False
+            # The history shows an undone step. If the ledger does not by now, the two contradict each other.
             is_handed_over = await self._hand_over(unless=CLEARED_STATES)
             return is_handed_over or is_lost
 
@@ -450,7 +457,10 @@ def _get_time(activity: SagaActivity) -> datetime:
 
 
 def _get_id(activity: SagaActivity) -> str:
-    """Return a decision's ID in the journal, or a similar one for another activity."""
+    """Return a decision's ID in the journal, or a similar one for another activity.
+
+    Journals store these IDs, so the format must stay. A repair that did not recognize one would repeat its decision.
+    """
     own = activity.scheduled.activity_id if _is_decision(activity) else activity.event.event_id
     return f"{activity.run.run_id}/{own}"
 
@@ -459,7 +469,7 @@ def _has_id(activity: SagaActivity, journal_id: str) -> bool:
     """Return whether an ID in the journal names this activity."""
     run_id, _, own_id = journal_id.partition("/")
     # Before 0.7.0, the ID of a decision named the saga's run instead of the reconciliation's.
-    if run_id in activity.saga and _is_decision(activity):
+    if run_id in activity.saga and _is_decision(activity):  # a saga's ID contains its first run's ID
         return _get_id(activity) == f"{activity.run.run_id}/{own_id}"
     return _get_id(activity) == journal_id
 

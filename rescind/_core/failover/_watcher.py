@@ -82,9 +82,18 @@ async def repair_ledger(
 ) -> set[str]:
     """Restore the lost writes of a paused ledger and resume its sagas. Return the IDs of the repaired sagas.
 
-    With `forced`, first pause the sagas as if the writes of that period were lost. If this raises, paused sagas stay
-    paused and the call can be repeated. `rebuilder` collects the details. Without `has_workers`, the restored steps
-    get their tools' settings when the workers start.
+    If this raises, paused sagas stay paused and the call can be repeated.
+
+    Args:
+        client: A client with the application's data converter.
+        ledger: The ledger to repair.
+        namespace_id: The namespace whose sagas are repaired.
+        who: The caller's name. It also identifies the holder of the repair's lease.
+        forced: If given, first pause the sagas as if the writes of this period before now were lost.
+        skip_unreadable: Ignore the histories for which the client lacks a codec or key.
+        rebuilder: Collects the details, for a caller that needs more than the sagas' IDs.
+        has_workers: Whether to wait for the workers to add their tools' settings to the restored steps. Otherwise the
+            steps get those settings when the workers start.
     """
     if forced:
         # Fail for a missing codec before anything is paused.
@@ -152,7 +161,7 @@ async def check_and_repair(
         forced=period,
         skip_unreadable=skip_unreadable,
         rebuilder=rebuilder,
-        has_workers=bool(forced or is_paused),
+        has_workers=bool(forced or is_paused),  # for a plain restore, operators are told to stop the workers
     )
     return rebuilder
 
@@ -226,6 +235,7 @@ async def _wait_for_tool_settings(ledger: Ledger, namespace_id: str) -> None:
 
 
 async def _renew_lease(ledger: Ledger, namespace_id: str, who: str) -> None:
+    """Keep the repair's lease. While sagas are paused, a `watch_timeline` with a name takes or renews it."""
     while True:
         await asyncio.sleep(TIMINGS.failover_poll_seconds)
         with suppress(LedgerUnavailable):
@@ -236,9 +246,11 @@ class FailoverWatcher(AttemptMemory):
     """One worker's part in a repair. Add it to the worker's interceptors.
 
     `_check` polls the ledger. The repair runs in a separate task, so that the polls go on during it.
+    The base class remembers this worker's attempts, which its `report` restores during a pause.
 
     Attributes:
         _is_repairer: Set when a poll finds that this worker holds the repair's lease. It wakes `_repair`.
+        _has_due_waiters: Set when a poll finds a workflow to wake, which is no part of a repair. See `keep_waking`.
         _is_backing_off: Whether this worker's repair has just failed. Its polls then leave the lease to other workers.
         _workflow_queue: The worker's task queue, once the ledger has recorded that it can have sagas.
         _complete_at: `complete_at` of the last poll outside a pause. A ledger with an older one has lost writes.

@@ -45,11 +45,12 @@ _TIMER_MARGIN = timedelta(minutes=10)
 
 @dataclass
 class RunCall:
-    """An activity, child workflow or Nexus operation. `task` and `end` are the events that began and ended it.
-
-    A signal to another workflow counts as a call too.
+    """An activity, a child workflow, a Nexus operation or a signal to another workflow.
 
     Attributes:
+        name: The type of the activity or child, `<service>/<operation>`, or "the signal <name>".
+        task: The event that ended the workflow task in which the call began.
+        end: The event that ended the call, or infinity if the run has not seen its end.
         saga: The saga to which the call belongs, or an empty string.
         step: The step to which the call belongs, or an empty string.
         child: The workflow ID, if the call is a child workflow.
@@ -124,7 +125,8 @@ class ClosedRun(RunEvents):
         calls: All calls of the run, in the order in which they began.
         stopped_by: Who cancelled or terminated the run and why, if anybody did.
         cancelled_at: The first request to cancel the run, or infinity.
-        by_step: The saga's own calls by step. Those that concern the whole saga are under the empty name.
+        by_step: The saga's own calls by step. Those that concern the whole saga are under the empty name. This is a
+            `defaultdict`, so reading a step without calls adds an empty list, which a loop over it must skip.
         undo_tasks: For each step, the last task that scheduled its compensation.
         rolled_back_at: The last of those tasks that a failure caused, unlike an undo for which the workflow asked.
         rolled_back_by: The step whose failure caused that rollback, if it was a step.
@@ -143,6 +145,7 @@ class ClosedRun(RunEvents):
         self._client = client
         self.saga = saga
         self.steps = {each.step: each for each in steps}
+        # The name of each step, by the ID that its activity has if it runs as a local one.
         self._quick_ids = {shorten_activity_id(prefix_with_saga_key(saga, name)): name for name in self.steps}
         self.calls: list[RunCall] = []
         self._timer_summaries: dict[int, Payload] = {}
@@ -197,6 +200,7 @@ class ClosedRun(RunEvents):
         fields: Any = getattr(event, kind, None)
         task = getattr(fields, "workflow_task_completed_event_id", 0)
         kind = kind.removesuffix("_event_attributes")
+        # The call that this event continues or ends, if any.
         call = begun.get(getattr(fields, "scheduled_event_id", 0) or getattr(fields, "initiated_event_id", 0))
         self.stopped_by = describe_stop(event) or self.stopped_by
         if activity := self.add_event(event):
@@ -267,6 +271,7 @@ class ClosedRun(RunEvents):
                 # The history has no input of a local activity. A quick step's result repeats it under `order`.
                 params = output if is_internal_activity(call.name) else output.get("order")
                 quick_step = self._quick_ids.get(activity.scheduled.activity_id)
+        # The input that finishes a remote call has its `StepRef` under `step`. Any other step's input is one itself.
         nests_step = call.name == FINISH_REMOTE_ACTIVITY.name and params
         step = parse_or_none(params["step"] if nests_step else params, StepRef)
 

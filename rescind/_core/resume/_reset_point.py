@@ -18,8 +18,10 @@ follows a quick step is not repeated, so it keeps its old data. A running timer 
 
 `plan_reset` is the entry, and changes nothing. `_choose_point` first drops the tasks that lie in an unusable span, and
 then chooses among the rest. Every number here is an event ID: a task is the ID of the event that ended it, and
-`math.inf` means "never". The operator confirms a plan, which is then computed again and must be equal, so every part
-of it must be deterministic, including the order of its lists.
+`math.inf` means "never". A point of 0 means that there is none.
+
+The operator confirms a plan, which is then computed again and must be equal. So every part of it must be deterministic,
+including the order of its lists.
 """
 
 from __future__ import annotations
@@ -52,7 +54,12 @@ _REPORT_ACTIVITIES = (activities.STORE_REPORT_ACTIVITY.name, activities.STORE_RE
 _ENDING_ACTIVITIES = (activities.SEAL_ACTIVITY_NAME, *_REPORT_ACTIVITIES)
 
 _WORK_IS_MISSING = ("failed", "rejected", "was_held")
-"""The values of `StepProgress.progress` for a step whose work the new run still has to do."""
+"""The values of `StepProgress.progress` for a step whose work the new run still has to do.
+
+`step_progress` in `ledger/resume.sql` defines the values. A step without an effect is `rejected` if an operator has
+given it up, `was_held` if an operator may have done its work, and `called_again` or `replaced` if a later step has or
+may have taken its place. Otherwise it is `failed`.
+"""
 
 _NO_STEP = "none"
 """A key without calls in `ClosedRun.by_step`. The empty name would select the calls that concern the whole saga."""
@@ -114,6 +121,7 @@ async def plan_reset(
         )
     last = ClosedRun(client, strip_namespace(saga_id), owner.run.run_id, await sagas.list_steps(saga_id))
     await last.read()
+    # `last` is the saga's last run. `run` is the one to reset, which is `last` unless an earlier reset went wrong.
     run, discarded = await _skip_failed_resets(client, last)
     point = _choose_point(run, keeps_input=keeps_input)
     repeated = [*_list_repeated_calls(run, point), *discarded]
@@ -211,7 +219,8 @@ def _choose_point(run: ClosedRun, *, keeps_input: bool) -> int:
     # A concurrent branch may have applied a step while another waited for an operator.
     with_waits = _select_tasks(run, pivot_task, spans)
 
-    # The point should follow all three bounds. If no task does, the latest bound is given up first.
+    # The point should follow three bounds, `path_chosen <= called <= undone`. If no task does, the latest bound is
+    # given up first. For each bound, a task outside the waits for an operator is preferred.
     path_chosen = _find_last_path_choice(run, pivot_task, last_call)
     # A task between a step's announcement and its call is safe only as long as no deploy changes its request.
     call_tasks = [_find_call_task(run, name) for name, step in run.steps.items() if step.has_effect]
@@ -281,7 +290,10 @@ def _find_kept_undo(run: ClosedRun, called: float, *, is_rejected: bool) -> floa
 
 
 def _select_tasks(run: ClosedRun, pivot_task: float, spans: Iterable[_Span]) -> list[int]:
-    """Return the tasks from `pivot_task` on that lie in no span."""
+    """Return the tasks from `pivot_task` on that lie in no span.
+
+    A span's ends are usable. Of the tasks 4, 10, 16 and 22, the span from 10 to 22 drops only 16.
+    """
     remaining = sorted(spans, reverse=True)
     covered_until = pivot_task
     usable = list[int]()
@@ -379,7 +391,7 @@ def _find_remote_finish(run: ClosedRun, begin: RunCall) -> float:
 
 
 def _find_answer(run: ClosedRun, request: RunCall) -> float:
-    """Return the task in which the run stopped waiting for a request."""
+    """Return the task in which the run stopped waiting for a request, or infinity if it never did."""
     following = (
         call.task
         for call in run.by_step[request.step]
@@ -463,6 +475,7 @@ def _list_writes(run: ClosedRun) -> list[RunCall]:
     reported_at = max((call.task for call in run.by_step[""] if call.name in _REPORT_ACTIVITIES), default=0)
 
     def is_read(call: RunCall) -> bool:
+        # `beside` is the report's list of untracked calls.
         if not call.activity or call.listed_name in run.report.get("beside", ()):
             return False
         return call.task < reported_at and run.was_called_in_block(call.name)

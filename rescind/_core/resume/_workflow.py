@@ -130,7 +130,7 @@ async def _record_and_reset(runtime: WorkerRuntime, params: ResumeSagaInput, pla
     unfinished = [step for step in steps if step.progress != "done" and step.tool]
     tools = [step.tool for step in unfinished or steps[:1]]
     statement = params.build_statement(saga_id)
-    use = activity.info().workflow_run_id or ""
+    use = activity.info().workflow_run_id or ""  # only the retries of this request may reuse the proof
     try:
         author = await identify_author(runtime, statement, params.proof, who=params.who, tools=tools, use=use)
     except ProofRejected as error:
@@ -163,7 +163,7 @@ async def _record_and_reset(runtime: WorkerRuntime, params: ResumeSagaInput, pla
                 f"Temporal has not confirmed the reset ({error.message}); the next attempt checks whether it was made",
                 next_retry_delay=TIMINGS.takeover_retry_delay,  # the request may still be taking effect
             ) from error
-        await runtime.ledger.stop_saga(saga_id)
+        await runtime.ledger.stop_saga(saga_id)  # no run will continue the saga, so it is unfinished again
         raise action_rejected_error(
             f"Temporal has refused the reset ({error.message}); end the saga with keep or undo"
         ) from None

@@ -11,6 +11,9 @@ An edit must keep these rules:
 - A saga is recovered from a row that was read after its owner was found closed. It may have committed in between.
 - If Temporal knows too few of a page's workflows, it may be the wrong server. From then on, the sweep does not undo
   sagas whose workflow is unknown.
+
+A saga's row has two ages in seconds. `quiet` counts from its last ledger activity, and `since_progress` from its last
+change of state. A call that is retried therefore resets only `quiet`. An `epoch` above 0 means that it was claimed.
 """
 
 from __future__ import annotations
@@ -146,7 +149,11 @@ class _SweepTally:
 
 
 class Sweeper:
-    """One paginated sweep of the unfinished sagas. A failure on one saga does not affect the others."""
+    """One paginated sweep of the unfinished sagas. A failure on one saga does not affect the others.
+
+    `_recovery` leaves the description of an open reconciliation in its `reconciliations`. `_handle_running` and
+    `_handle_closed` take it out again, which saves a request to Temporal.
+    """
 
     def __init__(
         self,
@@ -294,7 +301,8 @@ class Sweeper:
     ) -> None:
         """Handle the sagas whose owner has closed, the urgent ones first, and then those whose owner is running.
 
-        The former are read again, because their workflows may have advanced after the page was read.
+        The former are read again, because their workflows may have advanced after the page was read. Here an owner that
+        is unknown to Temporal counts as closed.
         """
         by_id = {saga.saga: saga for saga in owners if saga not in skipped}
         running = [saga for saga in by_id.values() if owners[saga].state is SagaWorkflowState.RUNNING]
@@ -375,7 +383,7 @@ class Sweeper:
             self.tally.resumed.append(saga.saga)
             return
         # A reset has continued the saga. If it stops again at once, that stall must stay. `quiet` only falls if the
-        # ledger has been written since the saga was read.
+        # ledger has been written since the saga was read. `look_again` returns at most one row here.
         ledger = self.runtime.ledger
         if all(now.quiet >= saga.quiet for now in await ledger.look_again([saga.saga])):
             await ledger.clear_stalls([saga.saga])
@@ -388,6 +396,7 @@ class Sweeper:
         if kind == "stalled":
             self.tally.stalled.append(strip_namespace(saga.saga))
         # A stall lasts until the next progress, so one that the saga has overtaken during the check must not be stored.
+        # Progress shows as a lower `since_progress`. `look_again` returns at most one row here.
         if all(now.since_progress >= saga.since_progress for now in await ledger.look_again([saga.saga])):
             await ledger.record_stall(
                 saga.saga, kind=kind, problem=quote_text(finding.what), action=finding.to_do
@@ -458,7 +467,12 @@ class Sweeper:
         )
 
     def _add_alert_state(self, result: SweepResult, *, is_pass_complete: bool) -> SweepResult:
-        """Add the findings and the due alerts to the result."""
+        """Add the findings and the due alerts to the result.
+
+        The shared incident is handled as one more kind, and split off at the end, because it has fields of its own in
+        the result: `asking` and `ask`, where the other kinds have `incidents` and `alerts`. `is_pass_complete` says
+        that this sweep has reached the last page, so that the findings which no page reported can be closed.
+        """
         params = self.params
         findings = self.tally.findings
         states = {_SHARED_KIND: params.asking, **(params.incidents or {})}
@@ -492,6 +506,7 @@ class Sweeper:
         """Log an alert, and return it with its channels and with the time for which they are retried."""
         alert = redact_alert(alert) if self.runtime.ledger.has_keys else alert
         pace = self.alerting.pace
+        # An all-clear has the number 0. No reminder repeats it, so it is retried for longer.
         activity.logger.log(logging.ERROR if alert.number else logging.WARNING, alert.text)
         return SweepAlertInput(
             alert=alert,

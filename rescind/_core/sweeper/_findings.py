@@ -8,6 +8,10 @@ Other code depends on two parts of a finding:
   stored between sweeps, and the kind names the incident and the ledger's stall. A finding with a changed key is new.
 - An application's error may appear only at the end of `what`, after `LAST_ERROR_PREFIX`. `redact_alert` removes it
   there if the ledger is encrypted.
+
+A function's name does not give its kind. The kind `stalled` is only for a workflow task that keeps failing, and
+`SweepResult.stalled` lists its sagas. A slow step is `held-up`, and a slow undo `no-progress`. Do not use the kind
+`unfinished`, because the ledger takes a stall of that kind to mean that the saga has stopped past its pivot.
 """
 
 from __future__ import annotations
@@ -37,7 +41,7 @@ _MAX_CAUSE_CHARS = 800
 
 def add_show_command(finding: SweepFinding, saga: str, text: str = "Details") -> SweepFinding:
     """End a finding's action with the command that shows its saga. A finding about a namespace or a ledger has none."""
-    if "/" not in saga:
+    if "/" not in saga:  # a saga's ID has a slash, and a namespace's ID has none
         return finding
     to_do = format_options(f"{finding.to_do}.", [offer_show(text, saga)])
     return finding.model_copy(update={"to_do": to_do})

@@ -5,11 +5,16 @@ Temporal hands a sweep's result to the next sweep, so open findings and reminder
 Each kind of finding has its own incident, because a pager tells nobody about additions to an acknowledged one. Up to
 0.8.0 all kinds shared an incident. A finding that such a release has reported stays there until it is resolved.
 
+A pass is one reading of all pages of sagas. It takes several sweeps if one runs out of time. A finding is resolved once
+a whole pass has not reported it.
+
 An incident is closed when no finding of its kind is left. It tracks at most 100 findings, and its alert lists the
 newest 30. Any others are reported once some of those 100 are resolved.
 
 `start_sweep_alert` starts the workflow of `_delivery.py` under an ID that names the incident, by which
 `recall_incidents` finds it again. It runs in a workflow, whose recorded histories must replay.
+
+`plugin/_housekeeping.py` uses `SweepAlertState` too, in memory, for the alerts about a worker.
 """
 
 from __future__ import annotations
@@ -129,7 +134,11 @@ class SweepAlertState(FrozenModel):
     def take_due_alert(
         self, previous: SweepAlertState, sweeper: str, pace: Pace
     ) -> tuple[SweepAlertState, Alert | None]:
-        """Return the updated state and the alert that is due, if any. `previous` is the state before this sweep."""
+        """Return the updated state and the alert that is due, if any. `previous` is the state before this sweep.
+
+        `sweeper` names the sender and becomes the alert's `reference`. `Alert.incident_key` is derived from it, so a
+        caller that rewords it can no longer close the incidents that are open.
+        """
         now = datetime.now(UTC)
         if not self.open:
             if not previous.open:

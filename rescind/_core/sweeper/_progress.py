@@ -44,6 +44,9 @@ class ProgressCheck:
     reported sooner: a workflow task that keeps failing, and a recovery without a worker.
 
     A saga gets at most one finding, so the order of the checks in `find_stall` decides which advice an operator sees.
+
+    `saga.quiet` counts from the last ledger activity, and `saga.since_progress` from the last change of state. A call
+    that is retried therefore resets only `quiet`. An `epoch` above 0 means that the saga was claimed.
     """
 
     client: Client
@@ -150,7 +153,10 @@ class ProgressCheck:
         return wait.kind is WaitKind.WORKFLOW_TASK and wait.attempts >= self.sweeping.stalled_after
 
     def _needs_attention(self, wait: Wait) -> bool:
-        """Return whether a wait may lead to a finding, which then needs the ledger's facts."""
+        """Return whether a wait may lead to a finding, which then needs the ledger's facts.
+
+        Each term stands for a check of a wait in `find_stall`, the first for `_lacks_worker`. Add one for a new check.
+        """
         is_unstarted = count_seconds_since(wait.queued_since) >= self._recovery_limit
         return is_unstarted or self._is_overdue(wait) or self._is_failing_task(wait)
 

@@ -4,6 +4,9 @@ A schedule starts `SweepWorkflow`, which runs the activity in `_activity.py` and
 Each sweep's result is the next sweep's only memory. During an upgrade, the workflow, its activity and the next sweep
 can each run on another release, so a new field of the payloads needs a default that describes the earlier releases.
 
+The activity's function is `sweep` in `recovery/_activities.py`. Around `Sweeper.run`, it replaces unreadable settings,
+deletes the idle sweep in `SweepInput.quiet`, and sets `SweepResult.quiet`.
+
 The result also has the ledger's sweep count. The functions at the end read that count back from Temporal, because a
 ledger with a lower one was restored from a backup.
 """
@@ -51,7 +54,7 @@ _DEFAULT_NO_PROGRESS_AFTER = timedelta(minutes=5)
 SWEEP_WORKFLOW = "rescind.Sweep"
 
 SWEEP_ID = "rescind-sweep"
-"""The ID of the sweep schedule in each namespace, and the prefix of its workflow IDs."""
+"""The ID of the sweep schedule in each namespace, and the prefix of its workflow IDs, which `_codec.py` checks."""
 
 _SWEEP_TIMEOUT = timedelta(minutes=20)
 """Longer than all attempts of the activity. A sweep that cannot continue would make the schedule skip all others."""
@@ -249,6 +252,8 @@ async def keep_sweeping(client: Client, sweeping: Sweeping) -> None:
         except ScheduleAlreadyRunningError:
             return  # another worker created it first
     else:
+        # Only the note is compared, and it has only the settings. Another edit to `_build_schedule`, such as a new
+        # timeout, does not by itself reach a schedule that exists.
         # With a codec, the stored input must be encoded again in case its key has been rotated.
         if existing.state.note != wanted.state.note or client.data_converter.payload_codec:
             await handle.update(lambda update: _build_schedule_update(update, wanted))
