@@ -37,7 +37,10 @@ _MAX_DECLARED_LOCKS = 100
 _MAX_SEGMENTS = 32
 """Each segment of each name briefly takes an entry in PostgreSQL's shared lock table."""
 
-_MAX_TEMPLATE_SEGMENTS = 16
+_MAX_UNPATCHED_SEGMENTS = 16
+
+_MAX_SPELLING_SEGMENTS = 16
+
 _MAX_SEGMENT_BYTES = 200
 _MAX_PATH_VALUE_BYTES = 1024
 """The length of the longest S3 key. Up to it, a value with slashes is kept whole, so that its directories are known."""
@@ -126,7 +129,7 @@ def _normalize_name(name: ResourceName, accepts_any_path: Callable[[], bool]) ->
     # In `crm/` an ID is missing, whereas an S3 key can have slashes anywhere. A tuple has only whole values.
     required_segments = segments[:2] if isinstance(name, str) else segments
     lacks_value = not segments or "" in required_segments
-    is_irregular = len(segments) > _MAX_TEMPLATE_SEGMENTS or "" in segments
+    is_irregular = len(segments) > _MAX_UNPATCHED_SEGMENTS or "" in segments
     # In a workflow, `accepts_any_path` checks a patch, so it must be called only for an irregular name.
     if lacks_value or (is_irregular and not accepts_any_path()):
         raise ValueError(
@@ -197,7 +200,7 @@ def list_value_spellings(name: str) -> list[list[str]]:
     for parts in (values, literal, _simplify_path(values)):
         last = len(parts) - 1
         # The value can start at any segment that a template could have, or be only the last one.
-        for start in (*range(1, min(last, _MAX_TEMPLATE_SEGMENTS)), last):
+        for start in (*range(1, min(last, _MAX_SPELLING_SEGMENTS)), last):
             value = "/".join(parts[start:])
             spelling = [_escape_segment(part) for part in (*parts[:start], value)]
             if spelling != own_segments and spelling not in spellings:

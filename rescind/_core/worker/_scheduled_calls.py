@@ -40,15 +40,14 @@ async def read_scheduled_call(tool: AnyTool, runtime: WorkerRuntime, params: For
         if not (recorded or _is_from_other_version(tool, params, error.__context__)):
             raise
         is_last = attempt >= (params.tries or math.inf)
-        if recorded:  # count only the attempts that could not read the request
-            attempt = max(1, attempt - recorded.tries)
-        if is_last or attempt >= min(_ALERT_ATTEMPT, _LAST_ATTEMPT):  # tests lower either limit
+        unreadable_attempts = max(1, attempt - recorded.tries) if recorded else attempt
+        if is_last or unreadable_attempts >= min(_ALERT_ATTEMPT, _LAST_ATTEMPT):  # tests lower either limit
             await report_unreadable_call(runtime, params)
-        if is_last or attempt >= _LAST_ATTEMPT:
+        if is_last or unreadable_attempts >= _LAST_ATTEMPT:
             raise
         if tool.read_only:  # the ledger counts the attempts of the others
             await mark_attempt_uncounted()
-        delay = min(timedelta(seconds=attempt), TIMINGS.deploy_retry_interval)
+        delay = min(timedelta(seconds=unreadable_attempts), TIMINGS.deploy_retry_interval)
         raise ApplicationError(
             error.message, *error.details, type=error.type, next_retry_delay=delay
         ) from None
