@@ -2,6 +2,9 @@
 
 Continue-as-new carries step counters instead of records, which would grow without limit and bypass the codec. Counters
 suffice to generate keys, check the seal and notice lost rows.
+
+Histories store these models in headers, without the fields that have their default value. So neither the name nor the
+default of a field may change. `SagaCheckpoint.and_then` lists every field, and must carry over a new one too.
 """
 
 from __future__ import annotations
@@ -24,9 +27,10 @@ _MAX_HEADER_BYTES = 500_000
 """The header and the workflow input share one event of at most 2 MiB."""
 
 NumberRanges = tuple[tuple[int, int], ...]
-"""Ascending, inclusive `(first, last)` ranges."""
+"""Ascending, inclusive `(first, last)` ranges. For example, `((1, 3), (7, 7))` stands for 1, 2, 3 and 7."""
 
 KEYED_SAGAS_HEADER = "rescind-keyed-sagas"
+"""Carries a `KeyedSagasHeader`."""
 
 
 class ChildSagaPosition(FrozenModel):

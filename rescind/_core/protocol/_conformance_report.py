@@ -183,7 +183,7 @@ def read_certificates(folder: Path) -> list[Certificate]:
 
 def certified_grades(certificates: list[Certificate]) -> Mapping[str, CertifiedGrade]:
     """Return each tool's worst grade across its reports, keyed by tool name."""
-    ranking = list(CertifiedGrade)
+    ranking = list(CertifiedGrade)  # its members are declared from best to worst
     worst: dict[str, CertifiedGrade] = {}
     for report in certificates:
         previous = worst.get(report.tool, CertifiedGrade.EXACT)

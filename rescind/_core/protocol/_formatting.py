@@ -44,6 +44,7 @@ _MAX_CELL_CHARS = 200
 _MAX_LISTED_CALLS = 10
 
 _MAX_SUMMARY_FIELD_CHARS = 40
+"""This also selects the fields of `format_hashed_summary`, so a change would invalidate pending approvals of undos."""
 
 _USUAL_SUMMARY_VALUES = 8
 _MAX_SUMMARY_VALUES = 20
@@ -326,7 +327,10 @@ def read_sensitive_names(origin: dict[str, JsonValue] | None) -> Collection[str]
 
 
 def fits_in_summary(value: object) -> bool:
-    """Return whether a request value is a short string or integer, which a summary always shows in full."""
+    """Return whether a request value is a short string or integer, which a summary always shows in full.
+
+    `format_hashed_summary` depends on this rule, so it must not change.
+    """
     return isinstance(value, str | int) and len(str(value)) <= _MAX_SUMMARY_FIELD_CHARS
 
 

@@ -6,6 +6,9 @@ author wrote one. A slash within a field's value is escaped, so `files/{path}` f
 
 Normalized names are stored in histories and compared with those of open sagas. If their form changed, an old and a new
 saga could both hold the same resource.
+
+The same holds for the results of `list_segments`, `list_directory_levels` and `list_value_spellings`.
+`ledger/_values.py` hashes them into the paths that the ledger stores for locks and steps.
 """
 
 import re
@@ -38,8 +41,10 @@ _MAX_SEGMENTS = 32
 """Each segment of each name briefly takes an entry in PostgreSQL's shared lock table."""
 
 _MAX_UNPATCHED_SEGMENTS = 16
+"""The deepest name that 0.3.0 accepted. A workflow checks a patch for a deeper one, so a change would break replay."""
 
 _MAX_SPELLING_SEGMENTS = 16
+"""`list_value_spellings` assumes that no `acts_on` template has more segments than this."""
 
 _MAX_SEGMENT_BYTES = 200
 _MAX_PATH_VALUE_BYTES = 1024
@@ -167,7 +172,8 @@ def _unescape(segment: str) -> str:
 def list_segments(name: str) -> list[str]:
     """Return the segments that identify a normalized name's resource. A field's value is at most one of them.
 
-    A path that `_escape_value` kept whole is shortened here like any other segment.
+    For example, `files/a%2Fb.txt` gives `["files", "a%2Fb.txt"]`. A path that `_escape_value` kept whole is shortened
+    here like any other segment.
     """
     return [
         _escape_segment(_unescape(segment)) if "%2F" in segment else segment
@@ -178,7 +184,8 @@ def list_segments(name: str) -> list[str]:
 def list_directory_levels(name: str) -> list[str]:
     """Return the levels of a normalized name if every slash separates two, even one within a field's value.
 
-    All spellings of a path have the same levels, however often they were escaped.
+    All spellings of a path have the same levels, however often they were escaped. For example, `files/a%2Fb.txt` and
+    `files/./a/b.txt` both give `["files", "a", "b.txt"]`.
     """
     while (unescaped := _unescape(name)) != name:
         name = unescaped
@@ -187,10 +194,19 @@ def list_directory_levels(name: str) -> list[str]:
 
 
 def list_value_spellings(name: str) -> list[list[str]]:
-    """Return the segments of the other resources that a lock's name can stand for.
+    """Return the segments of the other resources that a declared lock's name can stand for.
 
-    The end of the name can be one field's value, an escape can be literal text, and a path can have a simpler form.
-    For example, the lock `files/a/b.txt` must also cover `files/a%2Fb.txt`, which `files/{path}` gives for `a/b.txt`.
+    These spellings match the steps and locks that 0.3.0 records, which lack the path of `list_directory_levels`. For
+    example, the lock `files/a/b.txt` must also cover `files/a%2Fb.txt`, which `files/{path}` gives for `a/b.txt`.
+
+    The name is read in three ways: with its escapes decoded, with its escapes as literal text, and as a simplified
+    path. For each reading, each tail of the name is joined into one value. The name's own segments are left out.
+
+    | Name | Result | Reading |
+    |---|---|---|
+    | `files/a/b.txt` | `[["files", "a%2Fb.txt"]]` | All three agree |
+    | `files/a%2Fb` | `[["files", "a%252Fb"]]` | Literal |
+    | `files/a/*` | `[["files", "a%2F*"], ["files", "a"]]` | Decoded, then simplified |
     """
     segments = name.removeprefix("/").split("/")
     literal = ["" if segment == _EMPTY_SEGMENT else segment for segment in segments]

@@ -129,6 +129,7 @@ class Record(BaseModel):
     started: datetime | None = None
     ended: datetime | None = None
     running: bool = False
+    # Activity IDs include these two counts, so a change in how they are counted breaks replay.
     settlings: int = 0
     undoings: int = 0
     is_saga: bool = False

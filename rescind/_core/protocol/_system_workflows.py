@@ -1,4 +1,8 @@
-"""The task queue, IDs and inputs of the system workflows `rescind.Reconcile` and `rescind.UndoSaga`."""
+"""The task queue, IDs and inputs of the system workflows `rescind.Reconcile` and `rescind.UndoSaga`.
+
+Workers of every release compute these workflow IDs to find a saga's undo or reconciliation, or to avoid a second
+notice. So the functions that build them must keep their results.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +34,11 @@ OPERATIONS_QUEUE_V5 = "rescind-operations-v5"
 OPERATIONS_QUEUES = (OPERATIONS_QUEUE, OPERATIONS_QUEUE_V5)
 
 SYSTEM_WORKFLOW_VERSION = 5
-"""The highest `min_version` of a saga that this release's system workflows can process."""
+"""The highest `min_version` of a saga that this release's system workflows can process.
+
+`choose_operations_queue` also uses this as the lowest version for `OPERATIONS_QUEUE_V5`. Before you raise it, give that
+function its own 5, or sagas of version 5 would go to a queue that earlier releases poll.
+"""
 
 RECONCILE_WORKFLOW = "rescind.Reconcile"
 REFRESH_SIGNAL = "look_again"

@@ -41,6 +41,7 @@ OUTAGE_STATUSES = (
     RPCStatusCode.RESOURCE_EXHAUSTED,
     RPCStatusCode.CANCELLED,
 )
+"""These affect more than logs. The sweeper, `resume` and `_wakeups.py` also recognize Temporal's outages by them."""
 
 
 class OutageLog:

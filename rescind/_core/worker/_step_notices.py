@@ -2,6 +2,9 @@
 
 A function that uses `_send` raises if Temporal is unavailable, so its caller must be safe to repeat. One that uses
 `_send_or_resend` retries in the background instead.
+
+An alert's `key` is hashed into the ID of the workflow that sends it, which is what prevents a second alert. So a key
+must stay the same across attempts and releases, whereas the other texts can be reworded.
 """
 
 import asyncio

@@ -34,6 +34,7 @@ _LOG = logging.getLogger(__name__)
 _DECODE_GAUGES: ResultDecoder[dict[str, float]] = object_decoder(dict[str, float])
 
 _OUTCOME_LABELS = {"nothing": "no_effect", "refused": "rejected", "unmade": "not_sent", "final": "rejected"}
+"""The metrics' labels for values of `AttemptOutcome` and `UndoOutcome`. Any other value is its own label."""
 
 _COUNTERS = {
     "step_attempts": "Attempts of steps, by outcome",
@@ -60,6 +61,7 @@ GAUGES = {
     "ledger_paused": "1 while sagas are paused after a restore or failover",
     "ledger_up": "1 if this worker's last reading of the gauges succeeded",
 }
+"""Each gauge but `ledger_up` gets the value of the same name from `read_gauges` in ledger/metrics.sql."""
 
 
 def _get_meter(client: Client) -> MetricMeter:

@@ -88,7 +88,14 @@ def create_undo_activity(tool: AnyTool, runtime: _runtime.WorkerRuntime) -> Any:
 
 
 class _UndoAttempt:
-    """One attempt of a compensation activity. `_explicit` is set if it runs with the options of the workflow's call."""
+    """One attempt of a compensation activity.
+
+    Three facts tell who requested it. A rollback has none of them.
+
+    - `params.last_try` is set for a reconciliation's retry.
+    - `params.arguments` is set for the workflow's own call to the compensation.
+    - `_explicit` is set if that call also keeps its own timeouts and retry policy, instead of the tool's.
+    """
 
     def __init__(self, tool: AnyTool, runtime: _runtime.WorkerRuntime, params: UndoInput) -> None:
         self.tool = tool
@@ -103,7 +110,8 @@ class _UndoAttempt:
         self.deadline = _runtime.compute_attempt_deadline(self.timeout)
         self.max_attempts = params.last_try or tool.undo_retries.tries
         if has_marker_lookup(tool) and not get_step_kind(tool).is_transactional:
-            # A missing marker does not show that the effect is gone. Only the compensation checks that.
+            # A missing marker does not show that the effect is gone. Only the compensation checks that. This copy
+            # goes only to `UndoCalls`, so `self.params` and the doubled timeout stay as they are.
             params = params.model_copy(update={"look_first": False})
         self._calls = self._explicit or UndoCalls(tool, runtime, params, self.deadline)
 

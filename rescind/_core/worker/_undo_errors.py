@@ -154,7 +154,16 @@ def _explain_unclear_owner(lookup: LookupFacts) -> str:
     return _EARLIER_EFFECT_MESSAGE
 
 
-# What an error of the compensation proves
+# What an error of the compensation proves. `_undo.py` and `_compensation.py` act on these answers:
+#
+# | If this is True       | Then                                                                                      |
+# |-----------------------|-------------------------------------------------------------------------------------------|
+# | `is_non_retryable`    | The step becomes stuck without using its remaining attempts.                              |
+# | `is_wrapped_unknown`  | With `undoes_remainder`, a rollback retries although the error is non-retryable.          |
+# | `is_rejection`        | If the effect may be missing, the lookup runs again, and can close the step as undone.    |
+# | `is_final_answer`     | If the lookup has not shown the effect, the call is not suspected of having removed it.   |
+# | `proves_no_effect`    | The same, but only if the effect was already gone before the call.                        |
+# | `has_unknown_outcome` | The call is stored as `unknown_undo`, so that a later attempt knows that it may have run. |
 
 
 def is_non_retryable(tool: AnyTool, error: Exception) -> bool:
