@@ -6,7 +6,25 @@ stages must keep their order:
 1. `_classify` decides what the error proves.
 2. The threads that the call left running must end, because the attempt is in flight until then.
 3. `_add_failure` updates `state.failures`, which `_describe_failure` reads to decide about a retry.
-4. The outcome is recorded, and the activity fails with the step's state in the ledger.
+4. After a definite failure that may have had an effect, `_prevent_or_report_adoption` writes to the ledger or alerts.
+5. The outcome is recorded, and the activity fails with the step's state in the ledger.
+
+The first row that fits gives the recorded outcome. The last column says whether a lookup's "not found" counts only once
+the provider's delay has passed, because a request of this attempt may still arrive.
+
+| The error | Outcome | Waits for a late request |
+|---|---|---|
+| `TooLate` | `unmade` | no |
+| Proves that nothing happened | `nothing` if the step is retried, else `refused` | no |
+| A 5xx response that only a catch-all lists, if the step is retried | `unknown` | no |
+| Any other error before the call | `unknown` | only for a stated delay |
+| An `ApplicationError` with `non_retryable=True`, unless `is_inconclusive` | `unknown` | only for a stated delay |
+| Any other error | `unknown` | yes |
+
+An error is *non-retryable* by its own flag, or because the retry policy lists its type. `OwnError.is_final` stores
+that, and despite its name `is_definite_failure` checks no more. A failure is *definite* if an `undoable` activity's
+call raised such an error. A *catch-all* is a general class, such as `Exception`, that the step lists as having no
+effect.
 """
 
 from __future__ import annotations
@@ -18,17 +36,14 @@ from contextlib import suppress
 from typing import NoReturn
 
 from pydantic import JsonValue
-from temporalio import activity
 from temporalio.exceptions import ApplicationError, RetryState, TimeoutType
 
 from rescind._core.adapters._declines import (
     OwnError,
     classify_call_error,
     describe_for_advice,
-    find_statuses,
     is_denial,
     is_inconclusive,
-    is_interruption,
     needs_lookup,
 )
 from rescind._core.adapters._lookup import contradict_baseline, parse_baseline
@@ -41,6 +56,7 @@ from rescind._core.protocol._states import RecordState
 from rescind._core.worker import _existing_activities, _failures
 from rescind._core.worker._attempt import AttemptContext, CallCancelled
 from rescind._core.worker._backoff import compute_retry_delay
+from rescind._core.worker._call_failures import CallCircumstances
 from rescind._core.worker._existing_activities import timeout_error
 from rescind._core.worker._forward_state import ForwardState
 from rescind._core.worker._step_notices import report_overruled_error
@@ -61,14 +77,16 @@ class _Classification:
         own_error: Set if the step's own code raised the error, and the error does not classify itself.
         undeclared_error: `own_error`, unless the declaration knows it or it leaves open what the provider did.
         is_classified: Whether the declaration's lists or its classifier know `own_error`.
-        is_listed: Whether it is a 5xx response that only a catch-all lists, and that a lookup by key can check.
+        is_catch_all_5xx: Whether `own_error` is a 5xx response that counts as "no effect" only because a catch-all
+            lists it, and the step has a lookup by key. For example, a step with `refused=[Exception]` gets a 500. That
+            can follow a write, so `evidence` overrules the list and leaves the outcome unknown.
     """
 
     evidence: Evidence
     own_error: OwnError | None
     undeclared_error: OwnError | None
     is_classified: bool
-    is_listed: bool
+    is_catch_all_5xx: bool
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -78,14 +96,14 @@ class _FailedCall:
     Attributes:
         error: What the call raised.
         evidence: The error's classification, with `try_again` set to whether the step is retried.
-        is_answered: Whether no request of the attempt can still arrive.
-        is_definite: Whether the application's activity itself reported a failure that is final.
+        has_no_request_left: Whether no request of the attempt can still arrive.
+        is_definite: Whether an `undoable` activity's call raised a non-retryable error.
         is_out_of_time: Whether only the call's Schedule-To-Close timeout prevents a retry.
     """
 
     error: Exception
     evidence: Evidence
-    is_answered: bool
+    has_no_request_left: bool
     is_definite: bool
     is_out_of_time: bool
 
@@ -103,38 +121,23 @@ async def record_failure(state: ForwardState, error: Exception, attempt: Attempt
     has_timed_out = state.has_timed_out() and not isinstance(error, _failures.TooLate)
     await wait_for_threads(attempt, state.extend_deadline, only_abandoned=evidence.nothing_happened)
 
-    # An error that follows the activity's return or its timeout is a lost response, whatever its type.
-    is_lost = has_timed_out or not _is_answer(error, classified, attempt)
-    facts = _add_failure(
-        state,
-        TimeoutError() if is_lost else error,
-        evidence,
-        is_listed=classified.is_listed and not evidence.nothing_happened,
-    )
+    # An error that follows the activity's return or its timeout is a lost response, whatever its type. It enters
+    # `state.failures` as a timeout.
+    is_lost = has_timed_out or not _shows_how_call_ended(error, classified, attempt)
+    facts = _add_failure(state, TimeoutError() if is_lost else error, classified)
     failed = _describe_failure(state, error, evidence)
-
-    # The activity has failed, but may have written something. A lookup without a key could then take a
-    # concurrent call's effect for this call's success.
-    may_be_partial = failed.is_definite and not evidence.nothing_happened
-    is_lookup_distrusted = False
-    if may_be_partial:
-        state.baseline = None  # no trial may let a lookup adopt a concurrent call's effect
-        if parse_baseline(attempt.before):
-            is_lookup_distrusted = True
-            await _distrust_lookup(state, attempt)
+    if failed.is_definite and not evidence.nothing_happened:
+        await _prevent_or_report_adoption(state, attempt, classified)
 
     reason = f"{_failures.get_tool_error_type(error)}: {_failures.truncated_message(error)}"
     facts |= _describe_error_for_advice(state, error, classified)
-    if may_be_partial and not is_lookup_distrusted:
-        # The alert comes first, because the outcome may be recorded only after an outage.
-        await _report_if_overruled(state, classified)
-
     # A catch-all that lists the error asks for a retry that does not wait for a late request.
-    is_prompt_retry = classified.is_listed and failed.evidence.try_again
+    is_prompt_retry = classified.is_catch_all_5xx and failed.evidence.try_again
     finished = await state.record_outcome(
         failed.outcome,
         error=None if _keeps_earlier_error(state, error) else reason,
-        is_answered=failed.is_answered or is_prompt_retry,
+        # `is_answered` turns off the wait for the default delay, and `late=0` the wait for a stated one.
+        is_answered=failed.has_no_request_left or is_prompt_retry,
         late=0 if is_prompt_retry else state.tool.late_for.total_seconds(),
         facts=facts or None,
     )
@@ -162,21 +165,21 @@ def _classify(state: ForwardState, error: Exception, attempt: AttemptContext) ->
     if undeclared_error and undeclared_error.is_final and state.kind.rejects_non_retryable:
         evidence = REFUSED
 
-    is_listed = own_error is not None and evidence.nothing_happened and _is_listed_server_error(state, error)
+    is_catch_all_5xx = own_error is not None and evidence.nothing_happened and _is_catch_all_5xx(state, error)
     if error is attempt.interceptor_error:  # the interceptor never passed the call on
         evidence = dataclasses.replace(evidence, nothing_happened=True)
-    elif is_listed:  # a 5xx response can follow a write, so the outcome stays open for the lookup
+    elif is_catch_all_5xx:  # a 5xx response can follow a write, so the outcome stays open for the lookup
         evidence = dataclasses.replace(evidence, nothing_happened=False)
     return _Classification(
         evidence=evidence,
         own_error=own_error,
         undeclared_error=undeclared_error,
         is_classified=is_classified,
-        is_listed=is_listed,
+        is_catch_all_5xx=is_catch_all_5xx,
     )
 
 
-def _is_answer(error: Exception, classified: _Classification, attempt: AttemptContext) -> bool:
+def _shows_how_call_ended(error: Exception, classified: _Classification, attempt: AttemptContext) -> bool:
     """Return whether the error is the activity's own report of its call, or proves that nothing happened."""
     if classified.own_error or classified.evidence.nothing_happened:
         return True
@@ -198,6 +201,26 @@ def _describe_error_for_advice(
     if classified.is_classified and state.kind is TOOL_KIND:
         return {}
     return advised.to_facts(state.attempt_number)
+
+
+async def _prevent_or_report_adoption(
+    state: ForwardState, attempt: AttemptContext, classified: _Classification
+) -> None:
+    """Keep a later lookup from silently turning a definite failure into a success.
+
+    For example, a charge fails definitely, while a concurrent call pays the same order. The lookup by order number
+    found nothing before the call, so it would take that payment for this step's. The baseline that said "nothing" is
+    therefore withdrawn. A step without a stored baseline may need an alert instead.
+
+    This must run before the outcome is recorded, which stores `state.baseline` and may be delayed by an outage.
+    """
+    # If this is the baseline of a trial (see `try_baseline`), `record_outcome` would store it as `trial_baseline`.
+    state.baseline = None
+    if parse_baseline(attempt.before):  # any other baseline is already stored, as the before-image
+        with suppress(LedgerError, _failures.TooLate):
+            await state.store_before_image(contradict_baseline(attempt.before))
+    else:
+        await _report_if_overruled(state, classified)
 
 
 async def _report_if_overruled(state: ForwardState, classified: _Classification) -> None:
@@ -229,30 +252,25 @@ def _wraps_own_error(error: Exception, attempt: AttemptContext) -> bool:
     )
 
 
-def _is_listed_server_error(state: ForwardState, error: Exception) -> bool:
+def _is_catch_all_5xx(state: ForwardState, error: Exception) -> bool:
     is_caught = state.kind.is_caught_by_catch_all(error) and not state.kind.is_transactional
     return is_caught and needs_lookup(state.tool, error, is_optional=True)
 
 
-def _add_failure(
-    state: ForwardState, error: Exception, evidence: Evidence, *, is_listed: bool
-) -> dict[str, JsonValue]:
+def _add_failure(state: ForwardState, error: Exception, classified: _Classification) -> dict[str, JsonValue]:
     """Add the error of an `undoable` activity with a lookup to `state.failures`, and return the facts to record."""
     if not (state.was_called and state.kind.lookup) or state.kind.is_transactional:
         return {}
-    earlier = state.failures
-    is_repeat = _may_be_refused_as_repeat(state, error)
-    changes: dict[str, object] = {
-        "listed_errors": earlier.listed_errors + 1 if is_listed else earlier.listed_errors,
-        "baseline": (earlier.baseline or state.baseline) if evidence.nothing_happened else None,
-    }
-    if state.forbids_repeat and _is_answered_by_409(error, evidence):
-        changes["answered_attempt"] = state.attempt_number
-    may_be_first_effect = state.is_first_call or state.sighting.finding is Finding.NOTHING
-    if may_be_first_effect and not earlier.own_error:
-        changes["since"] = activity.info().started_time.timestamp()
-    updated = earlier.model_copy(update=changes)
-    state.failures = updated.add(error, evidence, is_first=state.is_first_call, is_repeat=is_repeat)
+    call = CallCircumstances(
+        attempt_number=state.attempt_number,
+        is_first=state.is_first_call,
+        has_found_nothing=state.sighting.finding is Finding.NOTHING,
+        may_be_repeat=_may_be_refused_as_repeat(state, error),
+        forbids_repeat=state.forbids_repeat,
+        is_catch_all_5xx=classified.is_catch_all_5xx,
+        baseline=state.baseline,
+    )
+    state.failures = state.failures.add(error, classified.evidence, call)
     return state.failures.to_facts()
 
 
@@ -267,11 +285,6 @@ def _may_be_refused_as_repeat(state: ForwardState, error: Exception) -> bool:
     if state.forbids_repeat or state.failures.own_error:
         return False
     return not is_denial(error)  # a 403 turns the caller away, whether or not the effect exists
-
-
-def _is_answered_by_409(error: Exception, evidence: Evidence) -> bool:
-    """Return whether the provider answered with a 409 that leaves the outcome unknown, and no response was lost."""
-    return find_statuses(error) == {409} and not evidence.nothing_happened and not is_interruption(error)
 
 
 def _is_inconclusive(state: ForwardState, error: Exception) -> bool:
@@ -290,12 +303,12 @@ def _describe_own_error(state: ForwardState, error: Exception, attempt: AttemptC
 
 def _describe_failure(state: ForwardState, error: Exception, evidence: Evidence) -> _FailedCall:
     """Decide what a failure means for the step, without recording anything."""
-    is_final = state.was_called and _existing_activities.is_definite_failure(error, state.params)
-    is_definite = is_final and state.kind.keeps_temporal_semantics
-    # Only an error that is itself labelled non-retryable counts as the provider's answer. A type that the retry policy
-    # merely lists may be the client's timeout.
-    is_labelled = is_final and isinstance(error, ApplicationError) and error.non_retryable
-    is_answered = not state.was_called or (is_labelled and not _is_inconclusive(state, error))
+    is_non_retryable = state.was_called and _existing_activities.is_definite_failure(error, state.params)
+    is_definite = is_non_retryable and state.kind.keeps_temporal_semantics
+    # Only an error with its own flag shows that the provider has responded. A type that the retry policy merely lists
+    # may be the client's timeout.
+    has_own_flag = is_non_retryable and isinstance(error, ApplicationError) and error.non_retryable
+    has_no_request_left = not state.was_called or (has_own_flag and not _is_inconclusive(state, error))
     may_retry = _may_retry(state, error, evidence, is_definite=is_definite)
     delay = compute_retry_delay() if evidence.retry_after is None else evidence.retry_after
     is_extra_retry = state.repeats_found_effect and state.counted_attempts >= state.tool.retries.tries
@@ -307,7 +320,7 @@ def _describe_failure(state: ForwardState, error: Exception, evidence: Evidence)
     return _FailedCall(
         error,
         dataclasses.replace(evidence, try_again=may_retry and has_time),
-        is_answered=is_answered,
+        has_no_request_left=has_no_request_left,
         is_definite=is_definite,
         is_out_of_time=may_retry and not has_time,
     )
@@ -337,13 +350,8 @@ def _build_call_error(state: ForwardState, failed: _FailedCall, recorded: Record
         failed.error,
         failed.evidence,
         recorded,
-        # A call that repeats an effect which the lookup found may have failed only for being a repeat.
+        # With `definite`, the step fails even if the settling finds its effect. That would be wrong for a call that
+        # repeats an effect which the lookup has found, because it may have failed only for being a repeat.
         definite=failed.is_definite and not state.repeats_found_effect,
         retry_state=RetryState.TIMEOUT if failed.is_out_of_time else final_state,
     )
-
-
-async def _distrust_lookup(state: ForwardState, attempt: AttemptContext) -> None:
-    """Record that the activity failed, so that no recovery path adopts an effect that a concurrent call made."""
-    with suppress(LedgerError, _failures.TooLate):
-        await state.store_before_image(contradict_baseline(attempt.before))
