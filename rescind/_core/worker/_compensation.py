@@ -85,7 +85,14 @@ from rescind.evidence import Refused
 
 
 class Compensation:
-    """One attempt to undo a step, continued from the facts that earlier attempts recorded."""
+    """One attempt to undo a step, continued from the facts that earlier attempts recorded.
+
+    Attributes:
+        _stored: The step's facts. `_stored.undo` is set once a compensation has returned, also in an earlier attempt.
+        _is_adapted: Whether the lookup is the application's own function, as opposed to a `Tool`'s.
+        _is_explicit: Whether the workflow called the compensation itself, with its own arguments.
+        _rejection: The type of the error by which the provider has said, in this attempt, that the effect may be gone.
+    """
 
     def __init__(self, calls: UndoCalls, admission: UndoGo, receipt: Receipt[Any, Any]) -> None:
         self._calls = calls
@@ -107,7 +114,9 @@ class Compensation:
 
     def _find_guessed_lookup(self) -> str | None:
         """Return the lookup's checksum if it did not run before the call, on the guess that it searches by key."""
-        fetched = get_activity_state().origin  # unlike the admission's origin, this includes `trial_baseline`
+        # `trial_baseline` is set if such a lookup had a short run before the call after all, and found nothing. The
+        # admission's origin lacks that field.
+        fetched = get_activity_state().origin
         has_run_anyway = fetched and (fetched.trial_baseline or parse_baseline(self._calls.before))
         if self._origin is None or has_run_anyway:
             return None
@@ -398,7 +407,7 @@ class Compensation:
         return _lookup.identify_effect(self._tool, self._receipt.call.request, result)
 
     async def _add_twin(self, facts: UndoFacts, sighting: Sighting) -> UndoFacts:
-        """Add whether another saga accounts for an effect that a lookup by arguments has found late."""
+        """Add `has_twin`: whether another saga accounts for an effect that a lookup by arguments has found late."""
         if facts.lookup.before is None or not has_appeared_late(facts):
             return facts
         if await self._calls.has_twin(self._receipt):  # an equal call has returned the same result
@@ -591,6 +600,7 @@ class Compensation:
         return facts.lookup.is_gone and not (facts.lookup_can_see_effect or may_be_hidden)
 
     async def _record_was_seen_last(self, *, value: bool | None) -> None:
+        """Record whether the effect has outlasted our last failed call. False means that it may have removed it."""
         if self._tool.lookup and self._stored.was_seen_last is not value:
             await self._calls.record_fact("was_seen_last", value=value)
             self._stored = self._stored.model_copy(update={"was_seen_last": value})

@@ -1,4 +1,8 @@
-"""Failures raised by the activity wrappers. Each carries the step's ledger state in its details."""
+"""Failures raised by the activity wrappers. Each carries the step's ledger state in its details.
+
+Their failure types must not change. Histories store them, and workflows, reports, `_last_error.py` and the failover
+repair match them as strings. That includes the class names `TooLate` and `InFlight`, which become failure types.
+"""
 
 import asyncio
 import random

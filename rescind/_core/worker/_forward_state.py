@@ -36,6 +36,8 @@ retry_ledger_call = stamina.AsyncRetryingCaller(attempts=5, timeout=ATTEMPT_OVER
 class ForwardState:
     """What one attempt has learned so far. `ForwardAttempt` fills it in, and its outcome is recorded from it.
 
+    After an error, `_forward_failures.py` also adds to `failures`, and may clear `baseline` so that it is not stored.
+
     Attributes:
         attempt_number: The attempt's number in the ledger, or 0 until `begin` has admitted it.
         counted_attempts: How many of the step's attempts count towards `max_attempts`, including this one.
@@ -50,7 +52,8 @@ class ForwardState:
         needs_baseline: Whether the lookup is not expected to search by key, and so must run before the first call.
         guessed_lookup: The checksum of a lookup that is expected, but not declared, to search by key.
         sighting: What the lookup found before the call.
-        baseline: That result, or that of a guessed lookup's trial, if this is the first call.
+        baseline: That result, if this is the first call. A guessed lookup gets at most a *trial*: one short run
+            by `try_baseline`. Its result is kept here, but not in `sighting`.
         failures: What the step's earlier errors have shown.
         is_first_call: Whether no earlier attempt can have taken effect.
         repeats_found_effect: Whether the call repeats an earlier attempt whose effect the lookup has found.
@@ -171,7 +174,7 @@ class ForwardState:
         """Return the facts that tell a later release's lookup by key whether it can see this step's calls.
 
         `_key_use.py` reads them, and its table says what a missing fact means. They are omitted where the step's origin
-        already gives the answer, as with `lookup_by_key=True`.
+        already gives the answer, as with `lookup_by_key=True`. So `has_key` has three states: True, False and missing.
         """
         if not self.was_called:
             return self._describe_found_key(outcome)

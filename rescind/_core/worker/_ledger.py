@@ -85,6 +85,7 @@ class WorkerLedger(ObservedLedger):
     Attributes:
         digests: Gives each digest the form in which it is stored.
         hold: Why the ledger has not passed the check for a restore, or None. Meanwhile, calls fail as in an outage.
+            `_runtime.py` sets it at startup, and `plugin/_housekeeping.py` updates and clears it.
         outage_log: Where its outages are logged.
         steps: The store in which attempts are recorded.
     """
@@ -168,7 +169,7 @@ class WorkerLedger(ObservedLedger):
 
     def key_fingerprint(self, fingerprint: str) -> str:
         """Return the stored form of a fingerprint. It keeps the prefix, which tells the ledger how to compare it."""
-        prefix = fingerprint[: fingerprint.find(":") + 1]
+        prefix = fingerprint[: fingerprint.find(":") + 1]  # such as "effect:", or empty without a colon
         return prefix + self.digests.key_digest(fingerprint) if self.is_encrypting else fingerprint
 
 
