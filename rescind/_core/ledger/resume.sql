@@ -52,7 +52,7 @@ $$;
 create or replace function find_later_saga(saga_id text, children text[]) returns jsonb language sql stable as $$
     select jsonb_build_object('saga', coalesce((
         select id from saga where id = unkeyed_id(saga_id) and id <> saga_id
-            and (state = 'sealed' or undo_reason ->> 'kind' = 'abandoned' and pivots is null)
+            and (state = 'sealed' or (undo_reason ->> 'kind' = 'abandoned' and pivots is null))
         union all
         select s.id from unnest(children) as child, concat(split_part(saga_id, '/', 1), '/', child) as prefix, saga as s
         where s.id > (prefix || '/') collate "C" and s.id < (prefix || '0') collate "C"
