@@ -13,10 +13,17 @@
 --     row:       A database step.
 --     (none)     The whole result, if no ID was detected in it.
 --
--- The searches read `resource_use`, which `index_resources` keeps and schema.sql describes. The turn
--- 9223372036854775807 there marks a running call. Each `offset 0` keeps the planner from rearranging a subquery, so
--- that it probes an index (see locks.sql), and many conditions repeat an index's definition in indexes.sql. Removing
--- either changes no result, but can make an undo read a whole table.
+-- Start reading at `find_conflict`. Most functions before it find the candidates that it judges. They read
+-- `resource_use`, which `index_resources` keeps:
+--
+--     use      One effect's row for one path. Its `last_turn` is 9223372036854775807 while a call is running.
+--     group    A saga's uses of a path that are all cleared (absent or undone), or all not. Running calls have none.
+--     covered  Not the latest use of its group. If a saga wrote a row 1,000 times, a search first sees only the last
+--              write, and reads the others (`uses_in_group`) only if it needs them.
+--
+-- The range from `path` to `path || '~'` has the path's descendants. Each `offset 0` keeps the planner from rearranging
+-- a subquery, so that it probes an index (see locks.sql), and many conditions repeat an index's definition in
+-- indexes.sql. Removing either changes no result, but can make an undo read a whole table.
 
 -- A fingerprint that starts with `effect:` is a declared ID, which names the effect whatever the request was. Indexes
 -- call this function, so see indexes.sql before changing it.
@@ -79,12 +86,14 @@ create or replace function index_resources(e effect) returns void language plpgs
 declare
     is_running boolean := e.state in ('intended', 'undoing');
     removed resource_use;
+    -- The values are key, path, last_turn, saga, is_cleared and is_covered. The second loop sets the path.
     added resource_use := row(
         e.key, null,
         case when is_running then 9223372036854775807 when known_state(e) = 'undone' then choose_undo_turn(e) else e.last_turn end,
         case when not is_running then e.saga end, e.state in ('absent', 'undone'), false);
     latest resource_use;
 begin
+    -- Where a removed use was the latest of its group, uncover the next latest.
     for removed in delete from resource_use where key = e.key returning * loop
         continue when removed.saga is null or removed.is_covered;
         latest := latest_of_group(removed);
@@ -126,7 +135,8 @@ language sql stable as $$
      order by last_turn desc)
 $$;
 
--- Other sagas' uses of one path after the turn `after`. The newest group comes first, and a caller may stop early.
+-- Other sagas' uses of one path after the turn `after`. The newest group comes first, and a caller may stop early. With a
+-- null `saga_id`, those of all sagas.
 create or replace function uses_of_path(saga_id text, wanted text, after bigint, cleared boolean)
 returns table (last_turn bigint, step effect) language sql stable as $$
     select u.last_turn, found.step
@@ -181,7 +191,8 @@ end $$;
 
 -- Whether another saga compensated an ID while a step of this saga that returned it was running. That undo saw no
 -- conflict, because the ID was not recorded yet. An undo that had only a last look left does not count, because
--- `find_undone_effect` has made the step prove its effect.
+-- `find_undone_effect` has made the step prove its effect. A step has an ID path if its `used_paths` differ from its
+-- `resources`.
 create or replace function has_lost_shared_effect(saga_id text) returns boolean language plpgsql as $$
 declare
     paths text[] := array(
@@ -210,7 +221,8 @@ create or replace function undone_equal_calls(e effect) returns table (turn bigi
       and digest || coalesce(fingerprint, '') = e.digest || coalesce(e.fingerprint, '')
 $$;
 
--- The saga that was the last to get the ID which a step has returned, if it has since compensated that effect.
+-- The saga that was the last to get the ID which a step has returned, if it has since compensated that effect. `wanted`
+-- is the fingerprint of that ID.
 create or replace function find_undone_effect(saga_id text, effect_key text, wanted text) returns jsonb
 language plpgsql stable as $$
 declare
@@ -231,6 +243,9 @@ begin
             return '{"saga": null}';
         end if;
     end if;
+    -- Find the latest other step with this ID, first among the cleared uses and then among the others. Each pass of the
+    -- inner loop finds a match that is later than `latest_turn`, until there is none. `undoing_saga` is that match's
+    -- saga if it has compensated the effect, and is null if the effect remains.
     foreach cleared in array '{t,f}'::boolean[] loop  -- an undone match bounds the search of the other uses
         loop  -- groups overlap in time, so the first match need not be the latest
             select last_turn, case
@@ -350,7 +365,9 @@ begin
         coalesce(case when rescind.is_declared_id(fingerprint) then facts ->> 'detected' end, fingerprint)) else -1 end;
 end $$;
 
--- The ranges of that hash in which `is_same_effect` can hold for an equal call, unless both have a declared ID.
+-- The ranges of that hash in which `is_same_effect` can hold for an equal call, unless both have a declared ID. A step
+-- without a fingerprint matches every call that has an ID. Any other matches three single values: the hashes of its
+-- fingerprint and of its detected ID, and the -1 of calls without an ID.
 create or replace function matching_hashes(e effect) returns table (low int, high int) language sql immutable as $$
     select 0, 2147483647 where e.fingerprint is null
     union
@@ -359,6 +376,8 @@ create or replace function matching_hashes(e effect) returns table (low int, hig
 $$;
 
 -- The effects from before a restart of the workflow ID that may be the same external effect. A caller may stop early.
+-- The first branch finds equal calls, and the second those with the same declared ID. The third replaces both while an
+-- upgrade builds their indexes. `find_purged_restart` has the same three branches.
 create or replace function restarted_effects(e effect) returns setof effect language sql stable as $$
     with indexes (are_ready) as (select has_index('effect_call') and has_index('effect_declared_id'))
     select (other).*
@@ -381,10 +400,12 @@ create or replace function restarted_effects(e effect) returns setof effect lang
       and is_restart_of(e.saga, (other).saga) and is_same_effect(e, other)
 $$;
 
--- Earlier sagas' effects on the same resource that may be the same external effect.
--- Of the sagas on a resource only the last that is not being undone counts, because it may have replaced what
--- those before it did. Effects that operators have since left in place count too, but hide none.
--- The previous value that a setter returned (`previous:`) matches only later calls.
+-- Earlier sagas' effects on the same resource that may be the same external effect. For each path, these sagas count:
+--
+-- - The last that used the path and is not being undone. Those before it do not, because it may have replaced their work.
+-- - Any saga after that one whose effect an operator has left in place.
+--
+-- A setter's previous value (`previous:`) matches only later calls, so such a step shares nothing with earlier ones.
 create or replace function shared_effects(e effect) returns setof effect language plpgsql stable as $$
 begin
     if starts_with(e.fingerprint, 'previous:') then
@@ -484,6 +505,7 @@ create or replace function uses_under_lock(e effect) returns setof effect langua
         select step as other from effect as step
         where saga = l.saga and l.saga <> e.saga and first_turn > e.first_turn and (e.resources is null or resources is null)
         offset 0) as later
+    -- Both steps must be under the lock. The `case` skips the second test unless the first holds.
     where case when l.path in (select locks_of_effect(other)) then wanted in (select locks_of_effect(e)) end
 $$;
 
@@ -579,11 +601,14 @@ declare
     other effect;
     is_due boolean;
 begin
+    -- `detects_conflicts` has three values. True looks for both kinds of conflict, false for neither, and null only for
+    -- a shared effect. A step without a turn, from before version 5, cannot be compared.
     if e.first_turn is null or not coalesce(e.detects_conflicts, may_share) then
         return;
     end if;
     for candidate in
-        -- Later uses of the same resources and fields. `is_ordered` says whether the turns show which step came first.
+        -- Later uses of the same resources and fields. Null `fields` mean all fields, so they overlap any others.
+        -- `is_ordered` says whether the turns show which step came first.
         select later as step, later.before is not null and e.before is not null as is_ordered
         from uses_since(e.saga, e.resources, e.first_turn, false) as later
         where e.detects_conflicts and coalesce(later.fields && e.fields, true)
@@ -624,7 +649,7 @@ begin
 end $$;
 
 -- The later steps of other sagas on the effect's resources that have this idempotency key, which ends with a hash of
--- their effect key.
+-- their effect key. This function and the next repeat the hash of `provider_key` in protocol/_keys.py.
 create or replace function later_steps_with_key(e effect, call_key text) returns setof effect language sql stable as $$
     select other.* from uses_since(e.saga, e.resources, e.first_turn) as other
     where right(call_key, 32) = left(encode(sha256(convert_to(other.key, 'utf8')), 'hex'), 32)

@@ -439,6 +439,10 @@ end $$;
 
 -- Restore what the histories show of a step. `step ->> 'state'` is the state that they show, and `e` is the ledger's
 -- row, which moves towards it in the order of a step's life: its attempt, its outcome, and its undo.
+--
+-- One call can pass through all the parts below, so their order matters. Each `e := ...(...)` that restores something
+-- stores the row and returns it, and the next part judges that new row. `was` stays the row at the start. `is_new` means
+-- that the journal has never had the histories' state, so that this state is later than a doubt or a failure on record.
 create or replace function restore_step(
     saga_id text, effect_key text, place int[], step jsonb, request_body jsonb, result_body jsonb
 ) returns jsonb language plpgsql as $$
@@ -452,7 +456,8 @@ begin
     if not is_being_repaired(saga_id) then
         return '{"changed": false}';
     end if;
-    -- Past a pivot, a reset must not repeat a failed call that a later one has replaced.
+    -- 1. A failed call gets a row only in a saga with a pivot. There, a reset must not repeat a failed call that a later
+    -- one has replaced.
     if e.key is null and step ->> 'state' = 'absent' and (select pivots from saga where id = saga_id) is not null then
         e := tombstone(saga_id, effect_key, place);
         e.tool := step ->> 'tool';  -- an operator may still have to decide about it
@@ -462,8 +467,13 @@ begin
         e := store_repair(e);
         insert into incomplete_effect values (effect_key);
     end if;
-    -- Add an attempt if the histories show a call for which the ledger has none. That includes an absent step that is
-    -- newly applied, because a reset has called it again after it had failed past the pivot.
+    -- 2. Add an attempt if the histories show a call for which the ledger has none. The row must accept an attempt, or
+    -- be an absent step that is newly applied: a reset has called it again after it had failed past the pivot. The
+    -- `case` decides by the histories' state:
+    --
+    --     absent     The call had no effect, so no attempt is needed.
+    --     intended   The call is unfinished. One is needed if Temporal has started an attempt that nothing accounts for.
+    --     any other  One is needed unless an open attempt on record can take that outcome.
     if (accepts_attempt(e) or (e.state = 'absent' and is_new and step ->> 'state' = 'applied')) and (case step ->> 'state'
         when 'absent' then false
         when 'intended' then saga_state = 'open' and count_unknown_attempts(e, effect_key, step) > 0
@@ -473,7 +483,7 @@ begin
     end if;
     if step ->> 'only_start' = 'true' then
         return note_loss(split_part(saga_id, '/', 1), e.attempt <> was.attempt);
-    -- Restore the outcome of an unfinished step, or of a step in doubt that a later lookup has settled.
+    -- 3. Restore the outcome of an unfinished step, or of a step in doubt that a later lookup has settled.
     elsif e.state = 'intended' or (
         e.state = 'in_doubt' and not has_had_undo(e) and e.request is not null and case step ->> 'state'
             when 'applied' then is_new or (select goes_forward(s) from saga as s where id = saga_id)
@@ -488,6 +498,7 @@ begin
         e := end_pending_step('repair', enter(saga_id, -1), e, step ->> 'state', result_body, '{}');
     end if;
     perform request_effect_id(was, e);
+    -- 4. Restore the reason for the step's own undo, and then the undo. `<> 'null'` excludes a missing member too.
     if e.key is not null and step -> 'undo_reason' <> 'null' and e.facts -> 'undo_reason' is null then
         reason := find_own_reason(null, e, step -> 'undo_reason');
     end if;
@@ -526,6 +537,7 @@ begin
         this := entered;
         was := known_effect(was.saga, was.key);
         become := was;
+        -- Take `known`, without a `was_seen` that must not be assumed, and let the recorded facts override it.
         become.facts := known - case when is_assumed and was.state = 'undoing' and not isfinite(was.undo_landing)
             then 'was_seen' else '' end || coalesce(was.facts, '{}');
         continue when become.facts = coalesce(was.facts, '{}');

@@ -4,7 +4,7 @@
 --
 -- A row of `resource_lock` is in one of these states. `grant_locks` sets the first, and `update_locks` the others:
 --
---     held         The saga has the lock.
+--     held         The saga has the lock. `promote` sets `until` to 'infinity' if it is to outlast the commit.
 --     quarantined  The saga has ended with an unresolved step on the resource. Only another saga's undo may pass.
 --     draining     The saga has ended, but an attempt can still take effect `until` its deadline.
 --     released     The lock is free. The row stays, because an undo takes the lock again.
@@ -144,6 +144,7 @@ begin
             union
             select r.saga, false
             from reached cross join lateral (
+                -- A held lock gets the ticket -1, so that it is ahead of every request.
                 select path, -1 as ticket from resource_lock where saga = reached.saga and state is not distinct from 'held'
                 union all
                 select path, ticket from lock_request where saga = reached.saga and queued and expires > now()
@@ -174,6 +175,7 @@ begin
             where l.state = 'held' and l.saga <> r.saga and l.saga = any (waiters))
         select waiter = saga_id and request = request_id
         from cycle_edge where waiter is not null
+        -- False sorts first. So an undo (ticket 0) is chosen last, and a saga with an irreversible step just before it.
         order by ticket = 0, exists (
             select from effect
             where saga = waiter and state in ('intended', 'applied', 'in_doubt') and changed and permanent

@@ -174,6 +174,7 @@ end $$;
 --   and has one if it has a result and no unproven attempt.
 -- - `is_detected` says whether a fingerprint was inferred from the result. It is left out unless the step has a
 --   before-image and no unproven attempt, and has not turned off conflict detection.
+-- - `keyless_lookup` and `trial_baseline` are the facts of those names, which _facts.py describes.
 create or replace function fetch_step(saga_id text, effect_key text) returns jsonb language plpgsql stable as $$
 begin
     return (

@@ -33,7 +33,8 @@ begin
         select coalesce(tool, shown ->> 'tool') from gate where saga = saga_id and key <> undo_approval_key(saga_id)), null);
 end $$;
 
--- Names are hashed, because an index entry has a maximum size.
+-- Names are hashed, because an index entry has a maximum size. `saga_index` stores the hashes, so a change to this
+-- function, or to the terms in `index_saga`, hides the sagas that are already indexed.
 create or replace function index_key(name text) returns bigint language sql immutable as $$
     select hashtextextended(name collate "C", 0)
 $$;
@@ -62,6 +63,7 @@ language plpgsql stable as $$
 declare
     kind record;
 begin
+    -- The two result columns are also the cursor. It starts at the lowest value, and each pass jumps to the next kind.
     workflow_type := coalesce(only_type, -9223372036854775807 - 1);
     status := '';
     loop

@@ -133,7 +133,9 @@ $$;
 --     blocked  Another saga, or the undo of a dependent step, goes first.
 --     refused  The step is unsettled, committed, or waits for an operator or for the pivot's undo.
 --
--- An answer other than `go` can still change the step, for example by fencing it or marking it as stuck.
+-- An answer other than `go` can still change the step, for example by fencing it or marking it as stuck. Part 1 returns
+-- its refusals immediately, and stores only a step that the pivot stops. Parts 2 and 3 must not return: they set `answer`
+-- and change `become`, which part 4 stores. Their only other writes are to locks, in `queue_undo` and `grant_locks`.
 create or replace function undo_begin(
     saga_id text, caller_epoch int, effect_key text, place int[], ttl float8, whole boolean, options jsonb
 ) returns jsonb language plpgsql as $$
@@ -146,15 +148,15 @@ declare
     answer jsonb;
     needed_locks jsonb;
     locked_names jsonb;
-    other_saga text;
-    is_conflict_undecided boolean;
+    other_saga text;  -- the saga whose work this undo would remove: see `find_conflict`
+    is_conflict_undecided boolean;  -- that conflict may end within seconds, so the caller waits instead of reporting it
     own_reason jsonb := find_own_reason(entered, was, options -> 'reason');
 begin
     -- 1. Check that the saga allows this undo. An operator's waiver, the pivot and a commit can each forbid it.
     if this.epoch = 0 and this.state <> 'closed' and has_residue(was) then  -- the caller continues with its other steps
         return rejection('not_fitting', 'effect', was.state);
     end if;
-    perform reject_waived_effect(this, was);
+    perform reject_waived_effect(this, was);  -- raises the error for the same case in a closed saga
     if this.pivots is not null and was.state in ('applied', 'stuck') then
         if is_held_by_pivot(this, was, own_reason) then
             if this.state = 'unwinding' and was.state = 'applied' then  -- it is retried like a failed undo
@@ -168,6 +170,7 @@ begin
         end if;
         become.facts := was.facts - 'waits_for_pivot';
     end if;
+    -- A commit forbids neither an undo that was requested after it, nor the repeat of a finished partial undo.
     if is_undo_requested(was) or (was.state = 'undone' and not whole) then
         null;  -- the saga keeps its state
     -- A caller in a later epoch of a committed saga has claimed it for a partial undo.
@@ -180,6 +183,7 @@ begin
     end if;
 
     -- 2. Decide by the step. The first branch that fits sets `answer`, and only the last can leave it null.
+    -- The holds, waits and locks come last, so they concern only a step that is applied, undoing or stuck.
     if was.key is null and (options ->> 'was_applied')::boolean then
         become := tombstone(saga_id, effect_key, place);
         become.state := 'in_doubt';
@@ -269,6 +273,7 @@ begin
     if become is distinct from was or this.state <> entered.state then
         this := store('undo_begin', entered, this, was, become, jsonb_build_object(
             'locked', locked_names, 'call_id', case when become.undo_try > was.undo_try then options -> 'call_id' end,
+            -- `is_retried` and `describe_open_effects` read a stuck step's cause from this member.
             'outcome', case when answer ? 'hold' then 'failed' end));
     end if;
     return answer;
