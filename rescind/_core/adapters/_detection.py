@@ -153,27 +153,47 @@ def _read_result(call: CompletedCall) -> _ResultReading:
     ids = list[_Scalar]()
     for field, value in new_values:
         is_passed = value in undo_values
-        # An undo that receives no name can tell only by the result what to remove, whatever the value looks like.
-        is_undo_target = is_passed and not undo_receives_name
-        if is_undo_target or _looks_like_id(call, field, value, last_words, is_passed=is_passed):
+        if _is_id(call, field, value, last_words, is_passed=is_passed, undo_receives_name=undo_receives_name):
             ids.append(value)
     return _ResultReading(ids, undo_receives_new_value=any(value in undo_values for _, value in new_values))
 
 
-def _looks_like_id(
-    call: CompletedCall, field: str, value: _Scalar, argument_words: set[str], *, is_passed: bool
+def _is_id(
+    call: CompletedCall,
+    field: str,
+    value: _Scalar,
+    last_words: set[str],
+    *,
+    is_passed: bool,
+    undo_receives_name: bool,
 ) -> bool:
-    """Return whether a new value of a result is an ID, judging by its field's name and its form.
+    """Return whether a new value of a result is an ID.
 
-    `field` is empty if the value is not in a mapping. `is_passed` means that the undo receives the value.
+    - `is_passed`: the undo receives the value.
+    - `undo_receives_name`: the undo receives an argument that names what the call acted on.
+    - `is_in_id_field`: `field` matches `ID_FIELD`. `field` is empty if the value is not in a mapping.
+    - `is_derived`: the value is a `_TOKEN` that contains the last word of an argument.
+    - `is_opaque`: the value is a `_TOKEN` with a digit.
+
+    The first row that applies decides. The examples are results of a call with the argument `"ann"`.
+
+    | The value | Is an ID | Example |
+    |---|---|---|
+    | Is passed, and the undo receives no name | Always | `7`, with `undo(7)` |
+    | Is passed beside a name | If in an ID field, derived or opaque | `"pi_3n"` but not `7`, with `undo("ann", ...)` |
+    | Is in a field that is no ID field | Never | `{"etag": "pi_3n"}` |
+    | Is derived | With a lookup or `idempotent=True` | `"credit-ann"` |
+    | Any other | If in an ID field or opaque | `{"id": 7}` and `"pi_3n"`, but not `7` or `"created"` |
     """
+    if is_passed and not undo_receives_name:
+        return True  # such an undo can tell only by the result what to remove
     is_token = isinstance(value, str) and bool(_TOKEN.fullmatch(value))
-    is_derived = is_token and not argument_words.isdisjoint(_WORD.findall(str(value)))  # `credit-ann`
-    is_opaque = is_token and any(map(str.isdigit, str(value)))  # `pi_3n`
+    is_derived = is_token and not last_words.isdisjoint(_WORD.findall(str(value)))
+    is_opaque = is_token and any(map(str.isdigit, str(value)))
     is_in_id_field = bool(ID_FIELD.search(field))
     if is_passed:
         return is_in_id_field or is_derived or is_opaque
-    if field and not is_in_id_field:  # such as `etag`
+    if field and not is_in_id_field:
         return False
     if is_derived:
         # Equal arguments always yield an equal derived name, so the declaration must show that calls do not add up.

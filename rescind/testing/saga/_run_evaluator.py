@@ -58,6 +58,28 @@ def find_change_causes(runs: Iterable[RunResult]) -> dict[str, set[str]]:
     return causes
 
 
+def _find_kept_steps(result: RunResult, *, is_completed: bool) -> set[str]:
+    """Return the steps whose effects rightly remain, although the workflow failed or a saga was undone.
+
+    | Steps | Kept if | Example |
+    |---|---|---|
+    | `committed_steps`: those of a committed saga | Always | The workflow fails after a final commit |
+    | `unfinished_steps`: those of a saga that is left past its pivot | Always | A step fails after the payout |
+    | `steps_after_commit`: ordinary activities after a saga block | A branch below applies | A receipt is emailed |
+    """
+    sagas = result.sagas
+    kept = set(sagas.committed_steps | sagas.unfinished_steps)
+    if result.undone_after_commit:
+        # The check undid the saga after the workflow had completed. No undo covers the email that followed the commit.
+        return kept | result.injector.steps_after_commit
+    if sagas.committed_steps and (is_completed or not sagas.is_any_undone):
+        # The email belongs to a commit that holds. Either the workflow handled another saga's rollback and completed,
+        # or it failed without any rollback.
+        return kept | result.injector.steps_after_commit
+    # No step is committed, or the workflow failed and a saga was undone. The email may then announce undone work.
+    return kept
+
+
 @dataclass(frozen=True, slots=True)
 class FaultRunEvaluator:
     """Decides whether a faulted run passed.
@@ -213,13 +235,10 @@ class FaultRunEvaluator:
         damage = min((self._compare_committed_steps(result, outcome) for outcome in self.outcomes), key=len)
         if damage:
             return _Judgement(RunVerdict.DIFFERENT, str(damage))
-        # A final commit holds even if the workflow, or another saga in it, fails afterwards.
-        kept = set(sagas.committed_steps | sagas.unfinished_steps)
-        went_on_after_commit = bool(sagas.committed_steps) and (is_completed or not sagas.is_any_undone)
-        if result.undone_after_commit or went_on_after_commit:
-            kept |= result.injector.steps_after_commit
+        kept = _find_kept_steps(result, is_completed=is_completed)
         remaining = [change for change in result.changes if not self._is_caused_by(change, kept)]
-        if sagas.pivot and not remaining:
+        is_left_past_pivot = bool(sagas.pivot)  # that raises an alert, even if no step is unresolved
+        if is_left_past_pivot and not remaining:
             return _Judgement(RunVerdict.TOLD, sagas.alerts)
         return self._excuse_changes(result, remaining) or _Judgement(RunVerdict.SILENT)
 
