@@ -146,6 +146,17 @@ _INTERNAL_TYPES = ("NothingHappened", "TooLate", "LookupFailed", "InFlight", "No
 
 
 # Classification: what an error proves about the call.
+#
+# The predicates overlap, but none can replace another. These are their answers for httpx's errors:
+#
+# | Predicate               | ReadTimeout | ConnectTimeout | ReadError | 504 | 502 | 500 | 402 |
+# |-------------------------|-------------|----------------|-----------|-----|-----|-----|-----|
+# | `is_inconclusive`       | yes         | yes            | yes       | yes | yes | yes |     |
+# | `is_interruption`       | yes         | yes            | yes       |     |     |     |     |
+# | `is_lost_response`      | yes         |                | yes       | yes | yes |     |     |
+# | `carries_lost_response` |             |                |           | yes | yes |     |     |
+# | `is_timeout`            | yes         |                |           | yes |     |     |     |
+# | `is_own_failure`        |             | yes            |           |     |     |     | yes |
 
 
 def classify_call_error(tool: AnyTool, error: BaseException) -> Evidence | None:

@@ -107,13 +107,13 @@ class _ResultReading(NamedTuple):
 def detect_shared_effect(call: CompletedCall, scope: str) -> SharedEffect | None:
     """Return what identifies a call's effect, or None if an equal call has an effect of its own.
 
-    The first row that applies decides:
+    A *new value* is one in the result that no argument has. The first row that applies decides:
 
     | The call | Prefix | Text |
     |---|---|---|
     | Has `idempotent=False`, no lookup, and an undo that ignores the result | (no fingerprint) | |
     | Is its own undo, which receives a new value from the result | `previous:` | The result |
-    | Returned IDs | `id:` | `scope` and the IDs |
+    | Returned new values that are IDs by the table of `_is_id` | `id:` | `scope` and the IDs |
     | Has a lookup, or its undo receives a new value from the result | (empty) | The result |
     | Any other, such as one that returns "ok" | (no fingerprint) | |
     """
@@ -297,6 +297,16 @@ def infer_record_name(tool: str, request: JsonValue, written: dict[str, JsonValu
     """Name a record by the tool and by the request fields that do not supply the written values.
 
     If `{"user": 5, "new_plan": "gold"}` sets `plan` to "gold", the name is `["set_plan", {"user": 5}]`.
+
+    Each written field removes at most one request field, which is the first of these that exists:
+
+    1. The field with its name.
+    2. The last field with its value whose name contains its name, as `new_plan` contains `plan`.
+    3. The last field with its value, because IDs usually come first.
+
+    Values are compared with `==`, so True equals 1, and "last" follows the order of the request's keys. For a call that
+    sets `active` to True, `{"user": 1, "on": True}` loses `on`, but `{"on": True, "user": 1}` wrongly loses `user`. The
+    remedy is to declare `acts_on`. Do not sort the fields or compare more strictly, because the name's hash is stored.
     """
     given = request if isinstance(request, dict) else {}
     # A field that is unset, or holds all the written values as one mapping, names nothing.
@@ -306,7 +316,6 @@ def infer_record_name(tool: str, request: JsonValue, written: dict[str, JsonValu
             identity.pop(field, None)
             continue
         equal = [name for name in identity if identity[name] == value and name not in written]
-        # If several are equal, prefer `new_plan` for `plan`, and then the last: IDs usually come first.
         similar = [name for name in equal if field in name]
         if sources := similar or equal:
             del identity[sources[-1]]

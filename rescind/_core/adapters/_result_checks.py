@@ -44,9 +44,11 @@ from rescind.evidence._exception_utils import error_message, iter_causes
 
 FailedIf = Callable[[Any], object]
 
+# Histories store the first two, and before-images the third.
 _FAILURE_TYPE = "ReturnedFailure"
 _RETURNED_KEY = "returned"
 _STATE_KEY = "rescind.state"
+
 _MAX_QUOTED_CHARS = 1_000
 _RESOLVE_ADVICE = "Check the provider, undo by hand what the step left, and run `rescind resolve`"
 

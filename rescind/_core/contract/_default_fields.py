@@ -1,4 +1,4 @@
-"""Finds the fields of a request that have their default value, which summaries omit."""
+"""Finds the fields of a request that have their default value, which summaries omit. A step's origin stores them."""
 
 import dataclasses
 import functools

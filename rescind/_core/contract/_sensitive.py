@@ -66,7 +66,11 @@ activity_secrets: ContextVar[set[str] | None] = ContextVar("rescind_activity_sec
 
 
 def find_sensitive_names(*types: Any) -> tuple[str, ...]:
-    """Return the names and aliases of the sensitive fields in these types, at any depth."""
+    """Return the names and aliases of the sensitive fields in these types, at any depth.
+
+    `_resources.py` hashes these fields in a resource's stored name. So if an edit finds another field for an unchanged
+    type, a new step no longer matches the locks and conflicts of an earlier one whose `acts_on` uses that field.
+    """
     return _collect_names(types)
 
 

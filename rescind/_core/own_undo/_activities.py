@@ -2,6 +2,16 @@
 
 `_saga_undo.py` and `_compensation_calls.py` start them. Those workflows may run an earlier release, so the results
 must stay readable for it. `worker/_undo.py` calls `drop_unrelated_overlap` and `add_overlap_doubt` around an undo.
+
+A call *overlaps* a step if it is not the step's undo, but may undo some of its effect. Three facts describe that:
+
+| Fact | Value | Consequence for the step's undo |
+|---|---|---|
+| `overlapping_call` | The compensation's name | It may go to an operator, as `protocol/_undo_rules.py` decides |
+| `overlapping_arguments` | For each call, its digests or None | Digests can still rule that call out, and None cannot |
+| `doubtful_call` | The compensation's name | It runs, and is normally graded `unverified` |
+
+The ledger stores the first two. Each undo attempt derives the third, here and in `_opposite_steps.py`.
 """
 
 from __future__ import annotations
@@ -158,7 +168,10 @@ async def _iter_overlapped_keys(
 
 
 def drop_unrelated_overlap(tool: AnyTool, admission: UndoGo) -> UndoGo:
-    """Let the undo go ahead if all recorded calls appear to be for other effects. Record any doubt about that."""
+    """Let the undo go ahead if all recorded calls appear to be for other effects.
+
+    If one of them is only `Overlap.POSSIBLE`, set `doubtful_call`. This changes the returned copy, and not the ledger.
+    """
     facts = dict(admission.facts) if isinstance(admission.facts, dict) else {}
     declared = find_declaration(tool.name)
     calls = cast("list[ArgumentDigests | None]", facts.get("overlapping_arguments"))

@@ -97,6 +97,10 @@ _WAIT = workflow.ActivityCancellationType.WAIT_CANCELLATION_COMPLETED
 class OutboundCall:
     """An activity or Nexus call of the application.
 
+    `CompensationCalls` sets the last three fields while it handles the call: `keeps_options` in `_run`,
+    `is_partial_undo` in `_admit_and_record`, and `is_cancelled` in `_undo`. `send` reads `is_partial_undo` (see
+    `saga/_outbound.py`), and `_call_as_undo.py` reads the other two.
+
     Attributes:
         target: The task queue, or the endpoint of the Nexus `service`.
         send: Makes the call as if it were no compensation.

@@ -64,11 +64,11 @@ class Overlap(Enum):
     """Whether a call that is not a step's undo can undo some of the step."""
 
     NONE = auto()
-    """The call is for another effect."""
+    """The call is for another effect, so the step's undo is unaffected."""
     POSSIBLE = auto()
-    """It appears to name another effect, but nothing proves that."""
+    """It appears to name another effect, but nothing proves that. The undo runs, and is normally `unverified`."""
     PRESUMED = auto()
-    """Nothing suggests that the call is for another effect."""
+    """Nothing suggests that the call is for another effect. The undo normally goes to an operator."""
 
 
 class CompensationCall(FrozenModel):
@@ -402,7 +402,11 @@ def _list_digests(call: ArgumentDigests) -> set[str]:
 
 
 def _replaces_all(call: ArgumentDigests, values: list[_Value]) -> bool:
-    """Return whether there are values, and the call has another one at each of their paths, and none of them at all."""
+    """Return whether the call has a value at each of these paths, and has none of these texts at any path.
+
+    For an undo `refund("pay_2")`, that holds for `refund("pay_1")` but not for `refund("pay_1", "pay_2")`. Without
+    values, the answer is False.
+    """
     given = _list_digests(call)
     return bool(values) and all(_hash(path) in call and _hash(text) not in given for path, text in values)
 

@@ -165,7 +165,11 @@ async def iter_effect_pages(
 async def _list_possible_effects(
     runtime: WorkerRuntime, step: StepRef, tools: Collection[str], **selection: Any
 ) -> list[WorkflowEffect]:
-    """Return the steps that may have taken effect, in all sagas of the workflow that `step` belongs to."""
+    """Return the steps that may have taken effect, in all sagas of the workflow that `step` belongs to.
+
+    `selection` reaches the ledger's SQL as JSON, so nothing checks its keywords. `states` lists the wanted states.
+    `later_than` and `earlier_than` take a step's key, and select the steps that began after or before it.
+    """
     pages = iter_effect_pages(runtime, str(SagaId(*split_saga_id(step.saga))), tools, selection)
     try:
         found = [each async for page in pages for each in page]

@@ -8,6 +8,21 @@ each the first rule that fits decides, so the order of the rules matters:
 2. `evaluate_run` revises a failing verdict if the application reported the problem itself, or if the check was short of
    time. Nothing else changes a verdict.
 
+| Verdict | Passes | Condition |
+|---|---|---|
+| `CLEAN` | Yes | No change remains, or the check's own undo left only the changes of kept steps |
+| `DONE` | Yes | The changes are those of a successful path, or only those of kept steps (`_find_kept_steps`) |
+| `TOLD` | Yes | An alert covers each unwanted change or a saga left past its pivot, or the application reports it |
+| `LISTED` | Yes | Each unwanted change without an alert comes from a step in `leftovers` |
+| `SILENT` | No | A failed or undone run left a change that nothing excuses |
+| `DIFFERENT` | No | A completed run matches no successful path, or a kept step's effect is missing or duplicated |
+| `LOST_WORK` | No | A pivot took effect, but an earlier step's effect is gone |
+| `RUNNING` | No | The workflow or its saga's recovery did not finish |
+| `UNREACHED` | No | The fault was never injected, or a call bypassed the check's workers |
+| `OTHER` | No | A step without a fault failed |
+
+In the resulting `Point`, `found` is the verdict, `left` has all changes, wanted or not, and `is_right` means "passes".
+
 The `_advise` methods only explain a verdict. `tests/rescind/testing/test_check_saga_verdicts.py` tests the rules.
 """
 
@@ -30,7 +45,11 @@ from rescind.testing.saga._runner import RunResult
 from rescind.testing.saga._snapshot_diff import NUMBER
 
 _RECOVERABLE_FAULTS = frozenset({Fault.LOST_ONCE, Fault.LOST, Fault.KILLED, Fault.LOOKUP_LAGS})
-"""A saga can continue after these faults, so a failure in another step makes the run inconclusive."""
+"""The faults that only hide a call's outcome, so that the saga can continue. Adding one has two consequences:
+
+- A failure of another step makes its run inconclusive (`_describe_unrelated_failures`).
+- A wrong state gets advice about the faulted step's lookup or a duplicate (`_advise`).
+"""
 
 _WRONG_STATE_VERDICTS = frozenset({RunVerdict.SILENT, RunVerdict.DIFFERENT})
 _INCONCLUSIVE_VERDICTS = frozenset({RunVerdict.UNREACHED, RunVerdict.OTHER})
