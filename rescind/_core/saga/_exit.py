@@ -176,12 +176,13 @@ def _is_failure_or_cancellation(error: BaseException) -> bool:
     )
 
 
-async def seal_saga(context: SagaContext, *, has_continued: bool = False) -> BaseException | None:
+async def seal_saga(context: SagaContext, *, is_commit_held: bool = False) -> BaseException | None:
     """Seal the saga: the ledger verifies its applied steps and accepts no more. If that fails, return the error.
 
-    `has_continued` means that code has run after a final commit. A child saga is sealed with its root.
+    `is_commit_held` means that code has run after a final commit. A child saga is sealed with its root.
     """
-    if has_continued:  # a step that follows the commit is about to be rejected, and must not prevent the seal
+    if is_commit_held:
+        # A step that follows the commit is about to be rejected, and must not prevent the seal.
         await workflow.wait_condition(lambda: not context.starting_steps.has_any)
     if dropped := await find_dropped_steps(context):
         return SagaRefused(
@@ -192,7 +193,7 @@ async def seal_saga(context: SagaContext, *, has_continued: bool = False) -> Bas
     if context.parent is not None:
         context.set_headline(f"{SagaStatus.DONE.describe(context.list_grades())}, as a child saga")
         return None
-    mode = _SealMode.FINAL if has_continued else _choose_seal_mode(context)
+    mode = _SealMode.FINAL if is_commit_held else _choose_seal_mode(context)
     context.has_recorded_seal = mode is not _SealMode.LOCAL
     if mode is _SealMode.LOCAL:
         await context.local_activities.end_task_if_required()

@@ -45,8 +45,11 @@ from rescind._core.saga._retry_notes import RetryNote, noting_retries
 from rescind._core.saga._scheduling import choose_id
 from rescind._core.saga._state import SagaContext
 
-_MAX_START_ATTEMPTS = 3
+_MAX_UNDO_STARTS = 3
 """A terminated undo workflow is restarted and resumes where it stopped."""
+
+_MAX_RECONCILIATION_STARTS = 3
+"""A start is repeated if the running reconciliation closes before the signal reaches it."""
 
 _UNDO_INTERRUPTED_MESSAGE = (
     "the undo workflow was stopped externally; wait for the sweeper to restart it, or run `rescind undo`"
@@ -73,12 +76,12 @@ async def unwind_in_child_workflow(context: SagaContext, error: BaseException) -
         SagaTakenOver: This run no longer owns the saga.
     """
     context.set_headline(f"being undone by the workflow {_choose_workflow_id(undo_id, context.saga)}")
-    for attempt in range(1, _MAX_START_ATTEMPTS + 1):
+    for attempt in range(1, _MAX_UNDO_STARTS + 1):
         report = await _run_undo_workflow(context, error)
         if report is not None:
             _apply_undo_report(context, report)
             return
-        if attempt < _MAX_START_ATTEMPTS:
+        if attempt < _MAX_UNDO_STARTS:
             with noting_retries() as store_note:
                 cause = "its undo workflow was stopped, or another one is running"
                 store_note(
@@ -170,7 +173,7 @@ async def open_reconciliation(
     `task_queue` has the saga's tools, or is None if unknown.
     """
     params = ReconcileInput(saga=saga, task_queue=task_queue, reference=reference)
-    for _ in range(_MAX_START_ATTEMPTS):
+    for _ in range(_MAX_RECONCILIATION_STARTS):
         try:
             await workflow.start_child_workflow(
                 RECONCILE_WORKFLOW,
