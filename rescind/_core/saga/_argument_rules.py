@@ -3,8 +3,10 @@
 A replay must accept and refuse the same calls as the release that made them:
 
 - Before 0.9.0, arguments were not checked, so 149.99 could reach an `int` parameter as 149.
-- 0.9.0 refuses such a call (`Patch.CHECKS_ACTIVITY_ARGUMENTS`), but can take a count or a rate for an amount.
-- Since 0.10.0, those are exempt (`Patch.ACCEPT_WHOLE_DECIMALS`).
+- 0.9.0 refuses such a call (`Patch.CHECKS_ACTIVITY_ARGUMENTS`). It also refuses a whole decimal for an `int` parameter
+  that looks like an amount of money, because 42.00 may mean 4200 cents.
+- Since 0.10.0, some values are exempt from the rules for amounts (`Patch.ACCEPT_WHOLE_DECIMALS`): a count or an ID,
+  such as `total_nights: 2.0`, a rate, such as `tax: 0.1`, and a whole decimal that a plan's step gets by a reference.
 
 Outside a workflow, the newest rules apply.
 """

@@ -68,7 +68,10 @@ def is_callers_step(match: MatchedStep) -> bool:
 
 
 def _is_among(match: MatchedStep, steps: Iterable[str]) -> bool:
-    """Return whether the match is one of the steps, or belongs to one that is a child saga."""
+    """Return whether the match is one of the steps, or belongs to one that is a child saga.
+
+    For example, `BookStay#1/reserve#1` belongs to `BookStay#1`. The added slashes keep `charge#12` from `charge#1`.
+    """
     return f"{match.step}/".startswith(tuple(f"{step}/" for step in steps))
 
 

@@ -32,7 +32,10 @@ _MAX_CONCURRENT_STEPS = 500
 """With more than 2,000 pending activities, the server fails the workflow task indefinitely."""
 
 MAX_CONCURRENT_UNDOS = 32
-"""How many compensations a saga with `parallel_undo` runs at a time."""
+"""How many compensations a saga with `parallel_undo` runs at a time.
+
+It also limits the concurrent steps that each step lists, and that the ledger stores: see `limit_concurrent_steps`.
+"""
 
 _MAX_LISTED_BYTES = 1_000
 """Limits the names of a step's concurrent steps. They are in its input, and a workflow task can schedule 500 steps."""

@@ -140,7 +140,9 @@ class ModelCall:
 
     Attributes:
         response: The response that it belongs to.
-        kind: The group of `_TOOL_MODULE_PATTERN` that recognized it, or None if it came through an adapter.
+        kind: How the call was recognized. It is "needs_text" or "shows_errors" for a framework's `activity_as_tool`
+            (see `_TOOL_MODULE_PATTERN`), and "function" if a tool function of the application makes it directly. It is
+            None for a call that came through an adapter of `rescind.agents`, for example through its `AgentCalls`.
         function_task: The task of the application's tool function that makes it.
         requests: The saga's number of model requests when it began. An earlier failure belongs to another response.
         function: The tool function that makes it, if an adapter has reported that function.

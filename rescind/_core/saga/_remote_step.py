@@ -12,6 +12,16 @@ forward activity, `_outbound.py` therefore runs `_execute` in its place, which h
 The workflow sees only the error of a call's last attempt. That error proves nothing about earlier attempts, so most
 rules below ask whether the call could have had any. Without proof, the outcome is recorded as unknown.
 
+A declaration lists the error types that mean "this attempt had no effect": `rejected` ones are never retried, and
+`refused` ones may be. `RemoteStep` draws four separate conclusions from a call's error:
+
+| Member | Conclusion |
+|---|---|
+| `_classify` | The error alone proves that the call had no effect, which is the outcome `REFUSED`. |
+| `_rejected_event_id` | The call had no effect, provided that this was its first attempt. |
+| `_failed_event_id` | No request is still on its way, provided that this was the first attempt. |
+| `_has_failed_definitely` | The step fails, even if a lookup finds an effect. |
+
 `rescind.RemoteCall` makes the calls of the step's compensation and lookup, with the step's headers.
 """
 
@@ -203,7 +213,7 @@ class RemoteStep:
         except (ActivityError, NexusOperationError, asyncio.CancelledError) as error:
             raise_if_evicted()
             self._error = error
-            vars(error)["rescind_step"] = params.step  # names the failed step in the report
+            vars(error)["rescind_step"] = params.step  # `_unwind.py` reads it to name the failed step
             in_flight = self._bound_in_flight_time(error, sent_at + self._timeout - workflow.now())
             await self._fail(params, began, error, self._classify(error), in_flight)
         if len(to_json(value)) > MAX_PAYLOAD_BYTES:

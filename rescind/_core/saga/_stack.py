@@ -139,7 +139,7 @@ async def _run_compensation(
         undo.compensate,
         params,
         Restoration,
-        activity_id=f"{record.step}/undo{suffix}",
+        activity_id=f"{record.step}/undo{suffix}",  # replay compares this, and `reports/` and `resume/` parse it
         summary=undo.format_label(record.summary),
         # The backoff is the tool's `undo_retries`. The ledger counts the attempts, so that its own outage uses none,
         # and the activity fails as non-retryable after the last one.

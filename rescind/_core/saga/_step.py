@@ -70,9 +70,14 @@ from rescind._core.saga._scheduling import make_activity_error, start_internal_a
 from rescind._core.saga._state import SagaContext, get_savepoint_scope
 
 _PROMPT_ATTEMPTS = 12
-"""Made a second apart. During a rolling deploy, one of them is likely to reach a worker that has the plugin."""
+"""The first attempts of a step that its worker does not know, which are made a second apart.
+
+During a rolling deploy, one of them is likely to reach a worker that has the plugin. The step gives up after them if
+the worker lacks the plugin. Each attempt is a command, so changing either limit needs a `Patch`.
+"""
 
 _MAX_ATTEMPTS = _PROMPT_ATTEMPTS + 40
+"""The limit if the worker has the plugin, but not the step. The further attempts are `deploy_retry_interval` apart."""
 
 PLUGIN_ADVICE = "Add RescindPlugin to that worker's client, and restart the worker"
 

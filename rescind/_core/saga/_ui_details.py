@@ -58,7 +58,10 @@ _STATE_SYMBOLS = {
 
 
 def needs_operator(record: Record) -> bool:
-    """Return whether a step past the pivot is unresolved or pending, or has failed and waits for a decision."""
+    """Return whether a step past the pivot is unresolved or pending, or has failed and waits for a decision.
+
+    This is not only for the table: `SagaContext.build_report` derives the report's status from it.
+    """
     if record.state.is_unresolved:
         return True
     if record.is_pending and record.stands:
