@@ -168,8 +168,8 @@ class UndoSagaWorkflow:
         """Undo one saga."""
         info = workflow.info()
         # The claim trusts these two fields, so whatever a client has put into them is replaced.
-        origin = {"request_id": info.first_execution_run_id, "has_parent": info.parent is not None}
-        params = params.model_copy(update=origin)
+        trusted = {"request_id": info.first_execution_run_id, "has_parent": info.parent is not None}
+        params = params.model_copy(update=trusted)
         claim = await run_shielded(_claim_saga(params, self._queues))
         if claim.requester:
             params = params.model_copy(update={"who": claim.requester.name})

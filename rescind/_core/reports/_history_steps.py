@@ -200,16 +200,17 @@ class RunHistory(RunEvents):
     def _add(self, activity: SagaActivity, params: Any) -> bool:
         """Keep an activity unless it is the application's own, and return whether it was kept."""
         if isinstance(params, dict):
-            activity.params = params = {**cast("dict[str, Any]", params)}
+            params = {**cast("dict[str, Any]", params)}
             if activity.name in _NESTS_STEP_REF:
-                activity.params |= params["step"]
+                params |= params["step"]
+            activity.params = params
         role = _get_role(activity)
-        is_forward_call = role is Role.FORWARD and activity.scheduled_at is not None
+        is_forward_call = role is Role.FORWARD and not activity.context.is_local
         step = parse_or_none(params, _payloads.ForwardInput if is_forward_call else _payloads.StepRef)
         if step and step.saga and step.seq:  # read-only steps have no position and no record
             activity.role = role
             self._steps_by_activity_id[activity.scheduled.activity_id] = step
-        elif activity.id_parts and params is None and activity.scheduled_at is None:
+        elif activity.id_parts and params is None and activity.context.is_local:
             # A quick step that failed has not recorded its saga.
             activity.role = role
         is_kept = activity.role is not None or activity.name.startswith("rescind.")
@@ -397,7 +398,7 @@ def _get_report_changes(activity: SagaActivity) -> dict[str, Any]:
 def _get_failure_changes(activity: SagaActivity, failure: Failure, *, is_undo: bool) -> dict[str, Any]:
     if activity.role is Role.FORWARD:
         state = RecordState.ABSENT if activity.reported_state in CLEARED_STATES else RecordState.INTENDED
-    elif activity.scheduled_at is None:  # the step's undo is repeated as a regular activity
+    elif activity.context.is_local:  # the step's undo is repeated as a regular activity
         return {}
     elif failure.application_failure_info.type == _payloads.EFFECT_REMAINS_FAILURE_TYPE:
         return {"state": RecordState.UNDOING}  # the workflow has postponed its verification

@@ -13,7 +13,7 @@ from temporalio.client import Client
 
 from rescind._core.contract._models import Grade
 from rescind._core.contract._sentences import KEEP_TERMINATION_REASON
-from rescind._core.protocol import _saga_activities as activities
+from rescind._core.protocol import _saga_activities
 from rescind._core.protocol._checkpoint import SAGA_HEADER
 from rescind._core.protocol._keys import SagaId, parse_saga_id
 from rescind._core.protocol._locks import CHECK_ONCE_ACTIVITY
@@ -33,13 +33,19 @@ from rescind._core.saga._ui_details import read_grades
 
 _ENTRY_CHECKS = (
     CHECK_ONCE_ACTIVITY.name,
-    activities.IS_KEY_USED_ACTIVITY.name,
-    activities.FIND_UNFINISHED_ACTIVITY.name,
+    _saga_activities.IS_KEY_USED_ACTIVITY.name,
+    _saga_activities.FIND_UNFINISHED_ACTIVITY.name,
 )
 """These run before a saga opens, and may prevent it."""
 
-_UNWIND_ACTIVITIES = (activities.BEGIN_UNWIND_ACTIVITY.name, activities.BEGIN_CHILD_UNWIND_ACTIVITY.name)
-_REPORT_ACTIVITIES = (activities.STORE_REPORT_ACTIVITY.name, activities.STORE_REPORT_LOCALLY_ACTIVITY.name)
+_UNWIND_ACTIVITIES = (
+    _saga_activities.BEGIN_UNWIND_ACTIVITY.name,
+    _saga_activities.BEGIN_CHILD_UNWIND_ACTIVITY.name,
+)
+_REPORT_ACTIVITIES = (
+    _saga_activities.STORE_REPORT_ACTIVITY.name,
+    _saga_activities.STORE_REPORT_LOCALLY_ACTIVITY.name,
+)
 
 _ROLLBACK_OUTCOMES = (Outcome.UNDONE, Outcome.CANCELED, Outcome.INCOMPLETE)
 
@@ -127,12 +133,12 @@ class Execution:
     def _trace_activity(self, activity: SagaActivity) -> None:
         """Add what an activity proves to the trace of its saga, if the history shows which saga that is."""
         name = activity.name
-        is_failed_local = activity.scheduled_at is None and not activity.has_succeeded
+        is_failed_local = activity.context.is_local and not activity.has_succeeded
         if name in _ENTRY_CHECKS or is_failed_local:
             return
         if activity.saga and "epoch" in activity.params:
             trace = self._trace_saga(activity.saga)
-        elif name == activities.SEAL_ACTIVITY_NAME or name in _UNWIND_ACTIVITIES:
+        elif name == _saga_activities.SEAL_ACTIVITY_NAME or name in _UNWIND_ACTIVITIES:
             # The input is unknown for a local seal, or with an unknown codec. If the saga has a key, the activity's ID
             # begins with `KEY~`.
             trace = self._trace_key(activity.scheduled.activity_id.rpartition("~")[0])
@@ -184,11 +190,11 @@ class Execution:
 
 def _trace_success(trace: SagaTrace, activity: SagaActivity) -> None:
     name = activity.name
-    if name == activities.DECLARE_PIVOT_ACTIVITY.name:
+    if name == _saga_activities.DECLARE_PIVOT_ACTIVITY.name:
         trace.pivot = activity.params["step"]
     elif name in _UNWIND_ACTIVITIES and activity.result:
         trace.pivot = activity.result.get("pivot")  # None unless the ledger has rejected the unwind
-    elif name == activities.SEAL_ACTIVITY_NAME:
+    elif name == _saga_activities.SEAL_ACTIVITY_NAME:
         trace.is_sealed = True
         trace.is_final = bool(activity.params.get("final"))
         trace.grades.update(read_grades(activity.result))

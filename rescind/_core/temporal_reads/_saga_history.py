@@ -64,11 +64,11 @@ class _Run(RunEvents):
 
     Attributes:
         calls: The names of the application's calls, whether or not they belong to the saga.
-        local_calls: The calls that were local activities, and came after `has_begun` was set.
+        local_calls: The calls that were local activities, and came after `may_have_saga` was set.
         steps: The steps that the history shows, as they are named in activity IDs.
-        step_types: Whether regular activities are Rescind's, by their type and by whether their ID has a step's form.
-            A codec may be too slow to decode the input of each.
-        has_begun: Whether the run has had an activity that is or may be Rescind's.
+        is_ours_by_kind: Whether regular activities are Rescind's, by their type and by whether their ID has a step's
+            form. A codec may be too slow to decode the input of each.
+        may_have_saga: Whether the run has had an activity that is or may be Rescind's.
         was_stopped: Whether the run was terminated or timed out.
     """
 
@@ -77,8 +77,8 @@ class _Run(RunEvents):
         self.calls = set[str]()
         self.steps = set[str]()
         self.local_calls: list[_LocalCall] = []
-        self.step_types: dict[tuple[str, bool], bool | None] = {}
-        self.has_begun = False
+        self.is_ours_by_kind: dict[tuple[str, bool], bool | None] = {}
+        self.may_have_saga = False
         self.was_stopped = False
 
 
@@ -97,7 +97,7 @@ class SagaHistory:
         self._query_timeout = query_timeout
         self._id = parse_saga_id(saga)
         self._header_prefix = make_untracked_header(saga, "")
-        self._runs: list[tuple[str, str]] = []  # workflow ID and run ID
+        self._unread_runs: list[tuple[str, str]] = []  # workflow ID and run ID
         self._final_seals: list[tuple[ActivityEvents, SealInput]] = []
         self.untracked_calls: list[str] = []
         self.ledger_steps: set[str] = set()
@@ -120,9 +120,10 @@ class SagaHistory:
         Raises:
             temporalio.service.RPCError: The server is unavailable.
         """
-        self._runs = [(self._id.workflow_id, run_id) for run_id in run_ids]
+        self._unread_runs = [(self._id.workflow_id, run_id) for run_id in run_ids]
         seen = set[tuple[str, str]]()
-        for address in self._runs:  # reading a run appends the runs that it leads to
+        while self._unread_runs:  # reading a run appends the runs that it leads to
+            address = self._unread_runs.pop(0)
             if address not in seen:
                 seen.add(address)
                 await self._read_run(_Run(self._client.namespace, *address))
@@ -143,7 +144,7 @@ class SagaHistory:
             if error.status not in (RPCStatusCode.NOT_FOUND, RPCStatusCode.INVALID_ARGUMENT):
                 raise
             return
-        self._runs += [(run.workflow_id, base) for base in run.reset_run_ids]
+        self._unread_runs += [(run.workflow_id, base) for base in run.reset_run_ids]
         if self._needs_query(run):
             await self._add_unmarked_calls(run)
 
@@ -205,7 +206,7 @@ class SagaHistory:
                 )
             case "workflow_execution_continued_as_new" if not is_root:
                 following = event.workflow_execution_continued_as_new_event_attributes.new_execution_run_id
-                self._runs.append((run.workflow_id, following))
+                self._unread_runs.append((run.workflow_id, following))
             case "workflow_execution_completed" if is_root:
                 self.has_completed = True
             case "workflow_execution_terminated" | "workflow_execution_timed_out":
@@ -257,18 +258,19 @@ class SagaHistory:
             is_ours = await self._is_rescind_activity(call)
         else:
             kind = (name, bool(step))
-            if kind not in run.step_types:
-                run.step_types[kind] = await self._is_rescind_activity(call)
-            is_ours = run.step_types[kind]
+            if kind not in run.is_ours_by_kind:
+                run.is_ours_by_kind[kind] = await self._is_rescind_activity(call)
+            is_ours = run.is_ours_by_kind[kind]
+        is_undecided = is_ours is None
 
         if not is_ours:
             run.calls.add(name)
-            if call.context.is_local and run.has_begun:
-                run.local_calls.append(_LocalCall(name, possible_step=step if is_ours is None else ""))
+            if call.context.is_local and run.may_have_saga:
+                run.local_calls.append(_LocalCall(name, possible_step=step if is_undecided else ""))
         elif step:
             run.steps.add(step)
-        if is_ours is not False:
-            run.has_begun = True
+        if is_ours or is_undecided:
+            run.may_have_saga = True
 
     async def _is_rescind_activity(self, call: ActivityEvents) -> bool | None:
         """Return whether an activity is internal or belongs to a step, or None if its events do not show that."""
@@ -303,7 +305,7 @@ class SagaHistory:
             with suppress(ValueError, KeyError):  # a codec may cover the value
                 if json.loads(child.header.fields[SAGA_HEADER].data)["under"]["saga"] != self._saga:
                     return
-            self._runs.append((child.workflow_execution.workflow_id, child.workflow_execution.run_id))
+            self._unread_runs.append((child.workflow_execution.workflow_id, child.workflow_execution.run_id))
         elif child.workflow_type.name and not is_internal_activity(child.workflow_type.name):
             run.calls.add(child.workflow_type.name)
 
