@@ -2,6 +2,9 @@
 
 This is workflow code whose recorded histories must replay. Every activity's ID ends in a shared counter, so an added or
 reordered activity changes the IDs of the later ones, and needs a new member of `Patch`.
+
+An ID such as `charge#1/undo-7` is also parsed, with `STEP_ACTIVITY_ID`. Reports and repairs recognize a step's undo and
+lookup by the words `undo` and `settle` in it.
 """
 
 from __future__ import annotations
@@ -62,6 +65,7 @@ class ActivityCaller:
 
     def __init__(self, params: ReconcileInput) -> None:
         self._saga = params.saga
+        # The saga's task queue, or None for this workflow's own. `list_unresolved` may replace it.
         self._queue = params.task_queue
         self._activity_count = 0
         self._queues = StepQueues()
@@ -105,6 +109,7 @@ class ActivityCaller:
         if action in (*ACTIONS_ON_ANY_STEP, Action.LOOK_UP):
             # Workers before 0.5.0 cannot decode these actions, and would fail the activity for ever.
             limit = timeout + 2 * TIMINGS.worker_wait
+        # If this queue has no workers, `run_with_fallback` uses the workflow's, where the step's lookup must not run.
         own_queue = self._queue
         if undo and action in ACTIONS_CHECKED_BY_LOOKUP:
             own_queue = undo.queue or self._queue

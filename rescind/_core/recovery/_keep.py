@@ -2,6 +2,8 @@
 
 Keeping is a waiver of every step. It needs no state of its own, and its new epoch excludes the workflow as a takeover
 does.
+
+Reports recognize a kept saga by the termination's reason, `KEEP_TERMINATION_REASON`, in the workflow's history.
 """
 
 from __future__ import annotations

@@ -30,19 +30,24 @@ class ClaimSagaResult(FrozenModel):
     """A claimed saga, or the steps that need approval before it can be claimed.
 
     Attributes:
-        epoch: The claim's epoch, or None if nothing is outstanding or approval is pending.
+        epoch: The claim's epoch, or None if the saga is already closed or approval is pending. It is 0 if the saga's
+            own workflow has started the undo without a claim.
         records: The records that this run undoes or that the report lists.
         unlisted_counts: Counts of the remaining records.
         grades: The distinct grades of their compensations.
         steps_to_undo: The IDs of the steps that this run undoes.
         more: Whether steps remain for the next run.
-        critical: Summaries of the steps that need a second approver. If there are any, nothing was claimed.
-        seen: The saga's epoch before the claim.
+        critical: Summaries of the steps that need a second approver, which are hashed into the approval digest. If
+            there are any, nothing was claimed.
+        seen: The saga's current epoch, in which that approval is requested. Set only together with `critical`.
         beside: The saga's calls without an undo, as far as the ledger or the history has them.
         interruption: Why the saga is undone, if operators have yet to be told of those calls.
         shown: Whether the `RescindState` search attribute is available.
         min_version: The saga's minimum ledger version.
         requester: Who requested the undo, or None if the undo is automatic.
+
+    Histories store this result, so a field keeps its stored name, and a new one needs a default. A repair in
+    `failover/` restores the claim from `epoch`, `steps_to_undo` and `requester`.
     """
 
     model_config = ConfigDict(validate_by_name=True, serialize_by_alias=True)

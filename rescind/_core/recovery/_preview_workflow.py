@@ -1,4 +1,8 @@
-"""The workflow that previews an undo without changing anything."""
+"""The workflow that previews an undo without changing anything.
+
+`preview_undo` also runs inside other workflows, whose histories must replay. A change to its commands therefore needs a
+new member of `Patch`, and a new field of these models needs a default.
+"""
 
 from __future__ import annotations
 
@@ -50,10 +54,11 @@ class StepUndoPreview(FrozenModel):
         risk: The tool's risk, or None if the tool is not registered.
         undo: The tool's description, if the step can be undone.
         window_left: Seconds left in the undo window, or None if unlimited.
-        found: The lookup's finding, or None if no lookup ran.
-        conflict: Whether the lookup found that the resource has changed since.
+        found: The conflict with another saga, or else the lookup's finding, if there is either.
+        conflict: Whether another saga has used the resource since, or the lookup found that it has changed.
         left: Why the step would not be undone, or None if it would.
-        stays: Whether the step is applied and irreversible.
+        stays: Whether the step is applied and meant to remain, as an irreversible one is. The undo that follows the
+            preview waives these steps. Any other that is `left` needs an operator.
         conflict_saga: The saga that has used the resource since, if the ledger knows of one.
         is_superseded: Whether a later step of the same saga may be what changed the resource.
         is_checked: Whether a lookup has reported the effect's current state.

@@ -38,6 +38,8 @@ MARKER_QUEUE = "rescind-markers"
 
 async def record_task_queue(client: Client, ledger: Ledger, namespace_id: str, task_queue: str) -> None:
     """Record a task queue. Call this when its worker starts, or as soon as the ledger is available."""
+    # Without a marker, the ledger adds the row only while it has no timeline for the namespace. Otherwise this call
+    # only asks whether the row exists.
     is_recorded = await ledger.record_task_queue(namespace_id, task_queue, has_marker=False)
     if is_recorded:
         return
@@ -96,7 +98,8 @@ async def _has_earlier_release(client: Client) -> bool:
         queue: {poller.identity for poller in (await describe_activity_queue(client, queue)).pollers}
         for queue in OPERATIONS_QUEUES
     }
-    # The application may run the first queue's worker itself, which then starts a system worker on the others.
+    # The application may run the first queue's worker itself, which then starts a system worker on the others. So the
+    # poller `42@host` is of a current release if `rescind/42@host` polls another of the queues.
     current = {
         identity.removeprefix(SYSTEM_WORKER_PREFIX)
         for queue in pollers.keys() - {OPERATIONS_QUEUE}

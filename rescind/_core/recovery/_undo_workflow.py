@@ -104,7 +104,11 @@ def _is_undoable_and_critical(catalogue: Catalogue, effect: EffectOutline) -> bo
 
 
 def undo_approval_digest(params: UndoSagaInput, critical: list[str]) -> str:
-    """Return the digest that binds an approval to this exact undo. The claim consumes the approval."""
+    """Return the digest that binds an approval to this exact undo. The claim consumes the approval.
+
+    The workflow requests the approval, and the claim activity computes this digest, possibly in another release. If a
+    change makes the two differ, an approval that was given no longer lets the undo start.
+    """
     key = make_effect_key(params.saga, _UNDO_APPROVAL_STEP)
     return approval_digest(_UNDO_APPROVAL_TOOL, _build_approval_request(params, critical), key)
 
@@ -173,7 +177,7 @@ class UndoSagaWorkflow:
         claim = await run_shielded(_claim_saga(params, self._queues))
         if claim.requester:
             params = params.model_copy(update={"who": claim.requester.name})
-        while claim.critical:
+        while claim.critical:  # nothing has been claimed, and the approval may no longer match the steps
             await self._wait_for_approval(params, claim)
             claim = await run_shielded(_claim_saga(params, self._queues))
         outcome = await run_shielded(self._undo_page(params, claim))
@@ -280,12 +284,12 @@ async def _finish_undo(context: SagaContext, params: UndoSagaInput, *, claimed: 
     """Return the final report. Raise `UndoIncomplete` if a step is unresolved, or if the requester waived one."""
     report = await _report_undo_outcome(context, params, claimed=claimed)
     waived = {record.step: record.summary for record in context.records if was_waived(record)}
-    report.steps = [
+    report.steps = [  # the effect of a waived step remains, whoever waived it
         step.model_copy(update={"compensation": CompensationStatus.FAILED}) if step.step in waived else step
         for step in report.steps
     ]
     summary = "; ".join(waived[step] for step in waived if step in params.let_stand)
-    if not summary:
+    if not summary:  # only the waivers of this request make it fail, not those of an earlier operator
         return report
     context.set_state_attribute(StateAttributeValue.NOT_CLEAN)
     raise UndoIncomplete(

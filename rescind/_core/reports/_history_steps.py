@@ -98,7 +98,8 @@ class SagaActivity(ActivityEvents):
         params: Its input as JSON, if it is readable. For a local activity, at most the saga and the step are known.
         role: What it does for its step, or None if it changes no step.
         result: Its result, or the first of its failure details, as JSON.
-        is_waiting: Whether a scan has found it between two attempts.
+        is_waiting: Whether it is between two attempts, which no event shows. Only `failover/_history_scan.py` sets
+            this, for an activity that has not ended. It then also replaces `attempts`, and the `result` of an undo.
     """
 
     run: RunHistory
@@ -145,7 +146,7 @@ class RunHistory(RunEvents):
 
     Attributes:
         activities: Rescind's activities, in the order in which they were scheduled.
-        close_time: When the run closed, if the caller has set it.
+        close_time: When the run closed. Only a repair sets it, so for a report it is None even after the run's end.
     """
 
     def __init__(
@@ -162,6 +163,7 @@ class RunHistory(RunEvents):
         self.close_time: datetime | None = None
         self._converter = converter
         self._is_strict = is_strict
+        # The marker of a local undo has only an ID such as `charge#1/undo`. This maps `charge#1` to its step.
         self._steps_by_activity_id: dict[str, _payloads.StepRef] = {}
 
     @property
@@ -198,7 +200,10 @@ class RunHistory(RunEvents):
                 self._steps_by_activity_id.setdefault(activity_id, step)
 
     def _add(self, activity: SagaActivity, params: Any) -> bool:
-        """Keep an activity unless it is the application's own, and return whether it was kept."""
+        """Set an activity's `params` and `role`, and keep it unless it is the application's own.
+
+        `params` is the decoded input, or None if that is unknown. Return whether the activity was kept.
+        """
         if isinstance(params, dict):
             params = {**cast("dict[str, Any]", params)}
             if activity.name in _NESTS_STEP_REF:
@@ -247,6 +252,9 @@ class RunHistory(RunEvents):
         """Return the first value of an activity's or the workflow's payloads, or None if it has an unknown codec.
 
         No type is requested, so that a converter without Pydantic support can decode it too.
+
+        A report gets an `EncryptionError` for a missing key. A repair, which is strict, gets `UnreadableHistoryError`
+        for any unreadable payload of an activity that may be Rescind's. Every other error gives None.
         """
         converter = self._converter.with_context(activity.context) if activity else self._converter
         try:

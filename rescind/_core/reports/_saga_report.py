@@ -7,6 +7,8 @@
 
 Missing evidence must never give a clean result. A history that has expired or lacks its key, and a saga that may have
 left no trace, therefore each add a report that is `INCOMPLETE` or `RUNNING`, and such a report wins in step 4.
+
+In this module, a saga is *unfinished* if the history does not show its end, whether or not it is past its pivot.
 """
 
 from __future__ import annotations
@@ -266,10 +268,13 @@ class _ReportBuilder:
         return found
 
     async def _may_have_missed_saga(self, key: str | None, *, has_found: bool, is_child: bool) -> bool:
-        # An interrupted workflow task may have run quick steps.
+        """Return whether a saga may exist that has no trace. `has_found` means that at least one trace matches `key`.
+
+        A workflow task that was cut off may have run quick steps, of which the history then has no event.
+        """
         is_interrupted = self._last_run.has_open_task and self._end in _FORCED_ENDS
         if has_found:
-            return is_interrupted and not key
+            return is_interrupted and not key  # a key names only one saga, and that one was found
         if is_interrupted or self._execution.reset_run_ids:
             return True
         return not is_child and await self._may_have_empty_saga()
@@ -332,6 +337,7 @@ class _ReportBuilder:
             return with_outcome(report, Outcome.RUNNING, status=status)
 
         history = SagaHistory(self._client, trace.saga, TIMINGS.caller_query_timeout)
+        # For a child saga, the list of calls without an undo stays empty.
         await history.read(() if self._execution.is_child_saga else [self._last_run.run_id])
         report.beside = history.untracked_calls
         await decode_failure_messages(self._failure, get_workflow_converter(self._client, self._handle.id))

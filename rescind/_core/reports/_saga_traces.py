@@ -136,11 +136,11 @@ class Execution:
         is_failed_local = activity.context.is_local and not activity.has_succeeded
         if name in _ENTRY_CHECKS or is_failed_local:
             return
-        if activity.saga and "epoch" in activity.params:
+        if activity.saga and "epoch" in activity.params:  # the input is a `SagaRef`
             trace = self._trace_saga(activity.saga)
         elif name == _saga_activities.SEAL_ACTIVITY_NAME or name in _UNWIND_ACTIVITIES:
             # The input is unknown for a local seal, or with an unknown codec. If the saga has a key, the activity's ID
-            # begins with `KEY~`.
+            # begins with `KEY~`. Otherwise it has no `~`, which gives the empty key.
             trace = self._trace_key(activity.scheduled.activity_id.rpartition("~")[0])
         else:
             return

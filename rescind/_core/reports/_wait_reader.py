@@ -99,6 +99,8 @@ _KINDS_BY_FAILURE_TYPE = {
     "LookupFailed": WaitKind.LOOKUP,
     "EffectRemains": WaitKind.VERIFICATION,
 }
+"""`format_failure` also omits these types from an error's text, because the kind of the wait already explains it."""
+
 _KINDS_BY_ACTIVITY = {WAIT_FOR_LOCKS_ACTIVITY.name: WaitKind.LOCK, CHECK_ONCE_ACTIVITY.name: WaitKind.LOCK}
 _KINDS_BY_ID_SUFFIX = {None: WaitKind.CALL, "settle": WaitKind.LOOKUP, "undo": WaitKind.COMPENSATION}
 
@@ -125,6 +127,7 @@ async def fetch_waits(
     work = SagaWork(client, saga, state)
     runs = await add_running_children(work, select_open_runs([owner.run, undo, reconciliation]))
     waits = await read_waits(work, runs)
+    # Without an open run, nothing is retried, although a step's row may still look like a failing local activity.
     return [wait for wait in add_ledger_facts(waits, saga, effects if runs else ()) if wait.is_delayed]
 
 
@@ -194,7 +197,10 @@ async def add_running_children(
 
 
 async def read_waits(work: SagaWork, runs: Iterable[WorkflowExecutionDescription]) -> list[Wait]:
-    """Return the saga's pending work in these runs, oldest first."""
+    """Return the saga's pending work in these runs, oldest first, whether or not it is delayed.
+
+    The errors may contain secrets. Pass the result through `add_ledger_facts` before showing them.
+    """
     waits = [wait for run in runs for wait in await _RunReader(work, run).read()]
     return sorted(waits, key=lambda wait: -count_seconds_since(wait.since))
 
@@ -312,7 +318,7 @@ class _RunReader:
         self._events: list[HistoryEvent] = []  # newest first
         self._next_page: bytes | None = b""  # None once there is nothing more to read
         self._cache_key = (run.run_id, run.history_length)
-        self._is_readable = True
+        self._is_readable = True  # False once a page has failed to load, so that "not found" is not cached
 
     async def read(self) -> list[Wait]:
         if self._run.status is not WorkflowExecutionStatus.RUNNING:  # it gets no tasks, whatever is pending
@@ -428,7 +434,8 @@ class _RunReader:
     def _get_step_id(self, pending: PendingActivityInfo, params: dict[str, Any] | None) -> str:
         """Return the text to match with `STEP_ACTIVITY_ID`, which is empty if the activity belongs to no step.
 
-        The input decides if it can, because the application may have chosen the activity's ID.
+        The input decides if it can, because the application may have chosen the activity's ID. `params` is as in
+        `_Schedule`: None if the input is unknown, and empty if it shows that this is the application's own call.
         """
         if params is not None and not is_internal_activity(pending.activity_type.name):
             if not params:

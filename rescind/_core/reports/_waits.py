@@ -79,6 +79,11 @@ class Wait(FrozenModel):
         since: When the work was first scheduled, or a later time if its history is too long to read.
         queued_since: When the current attempt became due, if no worker has started it.
         noted_advice: What to do, if the workflow repeats the work on a timer. `last_error` then has the cause.
+
+    In each of these two groups, a property builds on the one before it:
+
+    - `is_held_up` (nothing works on it) and `is_delayed` (views show it, also if it is being retried).
+    - `noted_advice`, `specific_advice` (the sweeper adds it to alerts) and `advice` (always a text, for the views).
     """
 
     kind: WaitKind
@@ -128,13 +133,17 @@ class Wait(FrozenModel):
 
     @property
     def specific_advice(self) -> str | None:
-        """The remedy if the cause is known: the workflow has noted it, or the work is not registered."""
+        """The remedy if the cause is known: the workflow has noted it, or the work is not registered.
+
+        Without a ledger, `_wait_reader.py` also shows an unmasked error if this is set. So add only causes whose errors
+        cannot contain a secret.
+        """
         error = self.last_error or ""
         if self.noted_advice or UNREGISTERED_MESSAGE not in error:
             return self.noted_advice
         if self.kind is WaitKind.WORKFLOW_TASK and "Workflow class" in error:
             return "Add the workflow's class to the worker's `workflows`, and restart it"
-        name, _, suffix = quote_text(self.activity).rpartition(".")
+        name, _, suffix = quote_text(self.activity).rpartition(".")  # such as `charge.undo`
         # One of Rescind's activities may instead report that a tool or a remote compensation is missing.
         if is_internal_activity(self.activity) and self.activity in error:
             return PLUGIN_ADVICE

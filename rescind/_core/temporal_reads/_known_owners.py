@@ -35,11 +35,13 @@ class KnownOwners(OwnerReader):
         self._sagas = sagas
         self._notes = {strip_namespace(note.saga): note for note in notes}
         self._owners: dict[tuple[str, str], asyncio.Future[OwnerWorkflowStatus]] = {}
-        self._answers: dict[str, bool | None] = {}
+        self._answers: dict[str, bool | None] = {}  # the results of `is_saga_forgotten`, by saga
         self._slots: defaultdict[str, asyncio.Semaphore] = defaultdict(
             lambda: asyncio.Semaphore(_MAX_QUERIES_PER_QUEUE)
         )
-        self._deadlines: dict[str, float] = {}
+        self._deadlines: dict[
+            str, float
+        ] = {}  # by task queue, the time from which `ask` sends no more Queries
 
     @classmethod
     async def load(cls, client: Client, ledger: LedgerConnection, saga_ids: Sequence[str]) -> Self:
@@ -77,10 +79,14 @@ class KnownOwners(OwnerReader):
             # The server gives up a little before the client does, so half of the timeout counts as a timeout.
             timeout_seconds = TIMINGS.open_saga_query_timeout.total_seconds() / 2
             if answer is None and time.monotonic() - began > timeout_seconds:
-                self._deadlines[run.task_queue] = began
+                self._deadlines[run.task_queue] = began  # a time in the past, which ends this queue's Queries
 
     async def remember(self, saga: str, owner: OwnerWorkflowStatus) -> None:
-        """Record that a saga has been handled, if its workflow has answered or has closed."""
+        """Record that a saga has been handled, if its workflow has answered or has closed.
+
+        Call this only after handling it. Until something changes, later readers report it as `is_unchanged`, which
+        callers take as a reason to skip work.
+        """
         state = _format_run_state(owner.run)
         note = self._notes.get(saga)
         if not state or not note or owner.is_unchanged:
@@ -93,7 +99,8 @@ class KnownOwners(OwnerReader):
 def _format_run_state(run: WorkflowExecutionDescription | None) -> str | None:
     """Return a stored text that changes whenever the run does, or None if no text can show that.
 
-    None is returned during a workflow task, which may run quick steps and then be discarded without an event.
+    None is returned during a workflow task, which may run quick steps and then be discarded without an event. The text
+    is only compared for equality, so a new format just makes the stored notes stale.
     """
     if run is None:
         return "gone"

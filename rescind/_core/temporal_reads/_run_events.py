@@ -95,7 +95,11 @@ class ActivityEvents:
         return bool(step and step.saga)
 
     def _is_from_wrapper(self, output: object) -> bool | None:
-        """Return whether a local activity's output has the shape that the wrapper of a step or of its undo produces."""
+        """Return whether a local activity's output has the shape that the wrapper of a step or of its undo produces.
+
+        Those are a `StepResult`, a `Restoration` or a `FailedAttempt` as JSON. Any other failure gives None, because a
+        step that timed out has no details either.
+        """
         if not self.has_succeeded:
             return True if parse_or_none(output, FailedAttempt) else None
         match output:
@@ -169,7 +173,7 @@ class RunEvents:
                 del self._pending[pending.event.event_id]
             case _:
                 pass
-        return self._pending.get(event.event_id)
+        return self._pending.get(event.event_id)  # None unless this very event has scheduled an activity
 
     def _read_local_activity(self, event: HistoryEvent) -> ActivityEvents:
         marker = event.marker_recorded_event_attributes

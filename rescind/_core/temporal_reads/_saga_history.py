@@ -63,8 +63,10 @@ class _Run(RunEvents):
     """One run of the saga's workflow, or of a child saga.
 
     Attributes:
-        calls: The names of the application's calls, whether or not they belong to the saga.
-        local_calls: The calls that were local activities, and came after `may_have_saga` was set.
+        calls: The names of the application's calls, whether or not they belong to the saga. Those that do are
+            collected in `SagaHistory.untracked_calls`.
+        local_calls: The calls that were local activities, and came after `may_have_saga` was set. They count as the
+            saga's if the workflow does not answer the query.
         steps: The steps that the history shows, as they are named in activity IDs.
         is_ours_by_kind: Whether regular activities are Rescind's, by their type and by whether their ID has a step's
             form. A codec may be too slow to decode the input of each.
@@ -106,12 +108,15 @@ class SagaHistory:
 
     @property
     def pivots(self) -> list[StepRef]:
-        """The calls to the pivot whose announcement the ledger has accepted."""
+        """The calls to the pivot whose announcement, a `DECLARE_PIVOT_ACTIVITY`, the ledger has accepted."""
         return [step for call, step in self._announcements if call.has_succeeded]
 
     @property
     def final_seal(self) -> SealInput | None:
-        """The final commit that the workflow has scheduled, unless the ledger rejected it."""
+        """The final commit that the workflow has scheduled, unless the ledger rejected it.
+
+        The claim of an undo sends this to the ledger, so a wrong result here commits a saga.
+        """
         return next((seal for call, seal in self._final_seals if call.ending != "failed"), None)
 
     async def read(self, run_ids: Iterable[str]) -> None:
@@ -176,7 +181,7 @@ class SagaHistory:
             return None
         with suppress(RPCError, WorkflowQueryFailedError, WorkflowQueryRejectedError):
             report = await handle.query(
-                "rescind_report",
+                "rescind_report",  # `QUERY` in `saga/`, which this package must not import
                 args=[self._id.key] if self._id.key and self._is_root(run) else [],
                 reject_condition=QueryRejectCondition.NONE,  # overrides the client's default
                 rpc_timeout=self._query_timeout,
@@ -250,7 +255,10 @@ class SagaHistory:
             await self._read_seal(call)
 
     async def _note_activity(self, run: _Run, call: ActivityEvents) -> None:
-        """Count an activity as Rescind's or, unless that is proven, as the application's own."""
+        """Count an activity as Rescind's or, unless that is proven, as the application's own.
+
+        An undecided one, such as a quick step that timed out, counts as a call, but may also have begun the saga.
+        """
         name = call.scheduled.activity_type.name
         parts = call.id_parts
         step = parts["step"] if parts else ""

@@ -46,7 +46,11 @@ class SagaWork:
         return self.state not in (SagaState.SEALED, SagaState.COMMITTED)
 
     def is_shared(self, run: WorkflowExecutionDescription) -> bool:
-        """Return whether a run can have other work than this saga's."""
+        """Return whether a run can have other work than this saga's.
+
+        That is true of the saga's own workflow, and callers then filter its work with the `includes_` members. A child,
+        an undo or a reconciliation counts as a whole.
+        """
         return run.id == parse_saga_id(self.saga).workflow_id
 
     async def read_input(
@@ -63,7 +67,11 @@ class SagaWork:
         return None
 
     def includes_activity(self, pending: PendingActivityInfo, params: dict[str, Any] | None) -> bool:
-        """Decide about an activity by the result of `read_input`. Its ID counts only if its input names no saga."""
+        """Return whether the saga waits for an activity. `params` is the result of `read_input`, or None if unread.
+
+        The activity's ID counts only if its input names no saga. For the key `a`, `a~charge#1` is included and
+        `b~charge#1` is not. An ID such as `7` is included if `includes_unnamed` is true.
+        """
         key = parse_saga_id(self.saga).key
         activity_id = pending.activity_id
         if params:

@@ -100,6 +100,9 @@ class SagaWorkflowState(StrEnum):
     """The state of a saga's workflow.
 
     RUNNING is any open status, CLOSED is any end other than COMPLETED, and GONE means unknown to Temporal.
+
+    CLOSED here is not `SagaState.CLOSED`, which is a saga whose rollback has ended. `describe_saga_owner` also returns
+    it for a workflow that is running or has completed, if that workflow will not finish the saga.
     """
 
     RUNNING = "running"
@@ -118,7 +121,8 @@ class OwnerWorkflowStatus:
         task_queue: The workflow's task queue, or None if the workflow is gone.
         run: The description of the latest run, or None if the workflow is gone.
         is_unconfirmed: Whether the workflow counts as running only because it has not said if it still has the saga.
-        is_unchanged: Whether a sweep has handled the saga while both it and its workflow were as they are now.
+        is_unchanged: Whether a sweep has handled the saga while both it and its workflow were as they are now. Only
+            `KnownOwners` sets this.
     """
 
     state: SagaWorkflowState
@@ -316,8 +320,14 @@ async def describe_saga_owner(
 ) -> OwnerWorkflowStatus:
     """Like `describe_owner_workflow`, but CLOSED whenever the workflow will neither commit nor undo this saga.
 
-    A keyed saga is committed only by its own block, and a running workflow can have left or forgotten a saga. After a
-    reset, the workflow may enter the block again, so a saga that is not unwinding must have been inactive for `grace`.
+    Two further cases therefore count as CLOSED:
+
+    - The workflow has completed, and the saga has a key. Only its own block commits such a saga.
+    - The workflow is running, but has left or forgotten the saga.
+
+    After a reset, the workflow may enter the block again. It then stays RUNNING until the saga has been inactive in the
+    ledger for `grace`, unless the saga is unwinding or past its pivot.
+
     Read the ledger again before acting on the result.
     """
     reader = reader or OwnerReader(client)
@@ -442,7 +452,10 @@ async def _was_reset(client: Client, run: WorkflowExecutionDescription) -> bool:
 
 
 async def may_have_run_without_plugin(client: Client, workflow_id: str, run_id: str | None) -> bool:
-    """Return whether a closed child saga made calls, or may have, and its history shows no trace of the plugin."""
+    """Return whether a closed child saga made calls, or may have, and its history shows no trace of the plugin.
+
+    If a run has neither a call nor such a trace, the run that it continues decides. A deleted run may have made calls.
+    """
     has_calls = False
     try:
         while True:
@@ -474,7 +487,7 @@ async def query_untracked_calls(client: Client, workflow_id: str, run_id: str | 
             has_continued = event.workflow_execution_started_event_attributes.continued_execution_run_id
             if has_continued or _is_call(event):
                 report = await handle.query(
-                    "rescind_report",
+                    "rescind_report",  # `QUERY` in `saga/`, which this package must not import
                     reject_condition=common.QueryRejectCondition.NONE,  # overrides the client's default
                     rpc_timeout=TIMINGS.claim_query_timeout,
                 )
