@@ -94,7 +94,7 @@ class ExplicitUndoCalls(UndoCalls):
     async def to_failure(self, error: Exception, retry_after: float | None) -> ApplicationError:
         """Return the attempt's failure, which is final if the call's options allow no retry."""
         now = time.monotonic()
-        is_definite = _existing_activities.is_definite_failure(error, self._as_step)
+        is_definite = _existing_activities.is_non_retryable(error, self._as_step)
         is_last = is_definite or self._attempts >= self._max_attempts
         delay = compute_retry_delay() if retry_after is None else retry_after
         is_out_of_time = not is_last and now + delay >= self._closes_at

@@ -131,7 +131,7 @@ def timeout_error(
     return error
 
 
-def is_definite_failure(error: Exception, params: ForwardInput) -> bool:
+def is_non_retryable(error: Exception, params: ForwardInput) -> bool:
     """Return whether an activity's error is non-retryable, by its own flag or by the call's retry policy."""
     if isinstance(error, StatedEvidence):
         return False

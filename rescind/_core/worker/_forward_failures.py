@@ -22,9 +22,8 @@ the provider's delay has passed, because a request of this attempt may still arr
 | Any other error | `unknown` | yes |
 
 An error is *non-retryable* by its own flag, or because the retry policy lists its type. `OwnError.is_final` stores
-that, and despite its name `is_definite_failure` checks no more. A failure is *definite* if an `undoable` activity's
-call raised such an error. A *catch-all* is a general class, such as `Exception`, that the step lists as having no
-effect.
+that. A failure is *definite* if an `undoable` activity's call raised such an error. A *catch-all* is a general class,
+such as `Exception`, that the step lists as having no effect.
 """
 
 from __future__ import annotations
@@ -297,13 +296,13 @@ def _describe_own_error(state: ForwardState, error: Exception, attempt: AttemptC
     if not is_from_call or isinstance(error, StatedEvidence | RescindError):
         return None
     return OwnError(
-        _failures.get_tool_error_type(error), _existing_activities.is_definite_failure(error, state.params)
+        _failures.get_tool_error_type(error), _existing_activities.is_non_retryable(error, state.params)
     )
 
 
 def _describe_failure(state: ForwardState, error: Exception, evidence: Evidence) -> _FailedCall:
     """Decide what a failure means for the step, without recording anything."""
-    is_non_retryable = state.was_called and _existing_activities.is_definite_failure(error, state.params)
+    is_non_retryable = state.was_called and _existing_activities.is_non_retryable(error, state.params)
     is_definite = is_non_retryable and state.kind.keeps_temporal_semantics
     # Only an error with its own flag shows that the provider has responded. A type that the retry policy merely lists
     # may be the client's timeout.
