@@ -13,11 +13,11 @@ from rescind._core.protocol._states import (
 
 
 def _format_section(title: str, transitions: Iterable[RecordTransition | SagaTransition]) -> str:
-    lines = ["", f"## {title}", "", "| From | To | Ledger functions | When |", "|---|---|---|---|"]
+    lines = ["", f"## {title}", "", "| From | To | Journal events | When |", "|---|---|---|---|"]
     for transition in transitions:
         before = f"`{transition.from_}`" if transition.from_ else "(none)"
-        functions = ", ".join(f"`{name}`" for name in transition.by)
-        lines.append(f"| {before} | `{transition.to}` | {functions} | {transition.when} |")
+        events = ", ".join(f"`{name}`" for name in transition.by)
+        lines.append(f"| {before} | `{transition.to}` | {events} | {transition.when} |")
     return "\n".join(lines) + "\n"
 
 

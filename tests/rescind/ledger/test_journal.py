@@ -7,6 +7,7 @@ from itertools import product
 import psycopg
 import pytest
 
+from rescind import Restoration
 from rescind._core.protocol._states import RECORD_TRANSITIONS, SAGA_TRANSITIONS
 from rescind.ledger import EffectAddress, Ledger, install
 from tests.rescind.ledger.postgres import Server
@@ -34,6 +35,9 @@ async def test_journaled_transitions_come_from_permitted_statements(
 ) -> None:
     """Every change of a state in this database's journal was made by a statement that the tables name."""
     await applied(ledger, address())
+    own_undo = address("c")
+    await applied(ledger, own_undo)
+    assert await ledger.cancel_out(own_undo.saga, [own_undo.key], Restoration.nothing("its opposite has run"))
     await stuck(ledger, address("b"))
     forged = list({each.saga for each in (await ledger.verify()).differences})
     with psycopg.connect(admin_dsn) as connection:
