@@ -100,6 +100,7 @@ def render_step_table(
         headline = f"{SagaStatus.WAITS_FOR_APPROVAL.describe(grades)}: {', '.join(waiting)}"
     elif status := _STATUSES_BY_LABEL.get(headline):
         headline = status.describe(grades)
+    is_stalled = headline.startswith(SagaStatus.STALLED.label)
     if pivot:
         headline += f", {format_past_pivot(pivot)}"
     if key:
@@ -115,7 +116,7 @@ def render_step_table(
         if record.waits and not record.settled:
             qualified_step = f"{key}~{record.step}" if key else record.step
             lines += _render_approval_request(record, record.waits, qualified_step)
-    if pivot and (undecided or headline.startswith(SagaStatus.STALLED.label)):
+    if pivot and (undecided or is_stalled):
         lines += ["", "Nothing is undone automatically. This command lists each way to proceed:"]
         lines += format_code_block(format_command("rescind", "show", saga))
     return lines
