@@ -107,7 +107,7 @@ async def _is_superseded(runtime: WorkerRuntime, notice: Notice) -> bool:
 
 
 def _describe_notice(notice: Notice) -> SweepFinding:
-    """Return the notice's finding. Its key also becomes the alert's `group_key`, on which users' channels rely.
+    """Return the notice's finding. Its key, up to any `#`, is the `group_key` on which users' channels rely.
 
     A `NoticeText` in `cause` is a finished finding, as `worker/_step_notices.py` builds. Any other `cause` says why a
     rollback has passed undeclared calls, and a commit's notice has none.

@@ -91,7 +91,8 @@ class RestoredStep(BaseModel):
         was_pending: A lookup has found a partial effect, whatever later ones found.
         undo_outcome: Why the step is stuck.
         undo_reason: Why the step was undone apart from its saga, as `undo_begin` takes it.
-        is_new: The journal has never had this state, so it replaces a doubt or an earlier call's failure.
+        is_new: The journal has not had this state since the last operator's decision. So it replaces a doubt or an
+            earlier call's failure.
         only_start: Restore the start of the call, but not yet its outcome.
         labels: The labels of the step's saga.
     """

@@ -442,7 +442,8 @@ end $$;
 --
 -- One call can pass through all the parts below, so their order matters. Each `e := ...(...)` that restores something
 -- stores the row and returns it, and the next part judges that new row. `was` stays the row at the start. `is_new` means
--- that the journal has never had the histories' state, so that this state is later than a doubt or a failure on record.
+-- that the journal has not had the histories' state since the last operator's decision, so that this state is later than
+-- a doubt or a failure on record.
 create or replace function restore_step(
     saga_id text, effect_key text, place int[], step jsonb, request_body jsonb, result_body jsonb
 ) returns jsonb language plpgsql as $$

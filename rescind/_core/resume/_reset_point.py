@@ -58,7 +58,7 @@ _WORK_IS_MISSING = ("failed", "rejected", "was_held")
 
 `step_progress` in `ledger/resume.sql` defines the values. A step without an effect is `rejected` if an operator has
 given it up, `was_held` if an operator may have done its work, and `called_again` or `replaced` if a later step has or
-may have taken its place. Otherwise it is `failed`.
+may have taken its place. Otherwise it is `failed`. While an operator holds it, it is `held` instead.
 """
 
 _NO_STEP = "none"

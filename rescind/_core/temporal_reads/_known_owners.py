@@ -39,9 +39,8 @@ class KnownOwners(OwnerReader):
         self._slots: defaultdict[str, asyncio.Semaphore] = defaultdict(
             lambda: asyncio.Semaphore(_MAX_QUERIES_PER_QUEUE)
         )
-        self._deadlines: dict[
-            str, float
-        ] = {}  # by task queue, the time from which `ask` sends no more Queries
+        # By task queue, the time from which `ask` sends no more Queries.
+        self._deadlines: dict[str, float] = {}
 
     @classmethod
     async def load(cls, client: Client, ledger: LedgerConnection, saga_ids: Sequence[str]) -> Self:
