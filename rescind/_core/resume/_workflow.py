@@ -155,7 +155,8 @@ async def _record_and_reset(runtime: WorkerRuntime, params: ResumeSagaInput, pla
     if await _was_reset(request.workflow_execution.workflow_id, plan):
         return True
     try:
-        # Since 1.31, Temporal obeys a repeated request. So only a new attempt repeats it, after looking for the reset.
+        # Temporal 1.31 and later reset again for a repeated `request_id`. So the client must not retry. Only a new
+        # attempt repeats the request, after looking for the reset.
         await client.workflow_service.reset_workflow_execution(request, retry=False)
     except RPCError as error:
         if error.status in _UNKNOWN_OUTCOMES:

@@ -194,7 +194,7 @@ async def seal_saga(context: SagaContext, *, is_commit_held: bool = False) -> Ba
         context.set_headline(f"{SagaStatus.DONE.describe(context.list_grades())}, as a child saga")
         return None
     mode = _SealMode.FINAL if is_commit_held else _choose_seal_mode(context)
-    context.has_recorded_seal = mode is not _SealMode.LOCAL
+    context.has_recorded_seal = mode is not _SealMode.LOCAL  # read by `_run_seal` and `_block.py`
     if mode is _SealMode.LOCAL:
         await context.local_activities.end_task_if_required()
     if mode is _SealMode.PROVISIONAL:
@@ -292,8 +292,9 @@ async def _run_seal(context: SagaContext, activity_id: str, *, final: bool) -> E
     )
     context.closed = True
     summary = f"done: {len(keys)} steps applied"
-    local = not context.has_recorded_seal
+    local = not context.has_recorded_seal  # set by `seal_saga`
     try:
+        # Histories record every local seal as "seal", even a second one, and replay compares that ID.
         await start_internal_activity(
             SEAL_ACTIVITY, params, "seal" if local else activity_id, summary, local=local
         )
@@ -351,7 +352,8 @@ class FailureNotice(FrozenModel):
     notice.
 
     Attributes:
-        reference: The saga's business reference, or the workflow ID, with `~` and any saga key, if it has none.
+        reference: The saga's business reference. Without a reference, this is the workflow ID, followed by `~` and the
+            key for a keyed saga.
         key: An idempotency key that is stable across attempts, in the format of `Call.key`.
         report: The saga's report, without step results.
     """

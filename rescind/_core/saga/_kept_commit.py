@@ -9,6 +9,8 @@ undid the saga. Code that relies on that, for example to refund a guest who with
 | Its rejection ends the block or the workflow | Yes |
 | Any other error, or a cancellation | Only if the history shows a commit under the earlier rule |
 
+If this commit `is_from_old_release`, every event in the table alerts, without those exceptions.
+
 Other errors alert nobody in a new run. A harmless failure after the commit, such as that of a confirmation mail, cannot
 be told apart from an error that the code raised in order to undo the saga.
 """
@@ -43,7 +45,9 @@ class KeptCommitAlert:
 
     Attributes:
         is_declared_final: Whether the workflow passed `final=True`, which a saga with a key need not do.
+            `Saga.commit` sets it.
         is_from_old_release: Whether the block continued after this commit on 0.5.0 or earlier.
+            `SagaBlock.hold_commit` sets it.
     """
 
     def __init__(self, context: SagaContext, wait_for_seal: Callable[[], Awaitable[bool]]) -> None:
@@ -75,6 +79,7 @@ class KeptCommitAlert:
         if error is self._rejection:
             self._start(_ROLLBACK_EVENT, is_needed=True)
         else:
+            # Unlike `is_from_old_release`, this is about the whole run: an earlier saga's commit can make it True.
             is_old_run = not Patch.HOLD_FINAL_COMMIT.is_active()
             self._start(
                 "the block failed or was cancelled", is_needed=is_old_run and not self.is_declared_final
@@ -82,6 +87,7 @@ class KeptCommitAlert:
 
     def _start(self, event: str, *, is_needed: bool) -> None:
         """Start sending the alert if it `is_needed` or the commit `is_from_old_release`, unless it has started."""
+        # A call that alerts nobody also advances the marker's ID, so adding or skipping a call can break replay.
         self._events += 1
         # On replay only the marker counts, so that adding `final=True` stays a compatible change.
         is_possible = is_needed or self.is_from_old_release or workflow.unsafe.is_replaying()

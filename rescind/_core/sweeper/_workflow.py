@@ -205,6 +205,8 @@ class SweepWorkflow:
             after=last.next_after,
             looks=last.looks or None,
             asking=last.asking,
+            # None would make the activity recall the incidents from Temporal, which a first sweep does not need. An
+            # undecodable result also gives `{}`, so the incidents that were open in it are forgotten.
             incidents=last.incidents if decoded else {},
             can_alert_by_kind=True,
             quiet=last.quiet,
@@ -231,6 +233,7 @@ def _mark_undelivered(result: SweepResult, last: SweepResult, kind: str) -> Swee
     state = (result.incidents or {}).get(kind) or (last.incidents or {}).get(kind)
     if state is None or result.incidents is None:
         return result.model_copy(update={"incidents": None})
+    # After an all-clear, `state` already comes from `last`, so it is its own `previous` state.
     return result.model_copy(update={"incidents": result.incidents | {kind: state.mark_undelivered(state)}})
 
 
@@ -352,7 +355,10 @@ async def read_count_of_sweep(client: Client, sweep_run: ScheduleActionExecution
 
 
 async def _decode_sweep_count(client: Client, result: Payloads) -> int | None:
-    """Return the count in a sweep's result, or None if it has none. Raise `EncryptionError` if it is unreadable."""
+    """Return the count in a sweep's result, or None if it has none.
+
+    An unreadable result raises `EncryptionError`, except with a `StrictKeyRing`, where it gives None.
+    """
     if not result.payloads:
         return None
     converter = get_workflow_converter(client, SWEEP_ID)

@@ -21,6 +21,9 @@ each the first rule that fits decides, so the order of the rules matters:
 | `UNREACHED` | No | The fault was never injected, or a call bypassed the check's workers |
 | `OTHER` | No | A step without a fault failed |
 
+The table does not cover a repeated input. There, `LOST_WORK` means that the run reverted a change of the first run, and
+`SILENT` that an undone step left a change. `judge_repetition` has the other conditions.
+
 In the resulting `Point`, `found` is the verdict, `left` has all changes, wanted or not, and `is_right` means "passes".
 
 The `_advise` methods only explain a verdict. `tests/rescind/testing/test_check_saga_verdicts.py` tests the rules.
@@ -144,7 +147,7 @@ class FaultRunEvaluator:
         """
         plan = result.injector.plan
         if result.repeats:
-            faulted = next(iter(plan), None)
+            faulted = next(iter(plan), None)  # a repeated input has at most one fault
             saga_fault = Fault.REPEATED
             verdict, details, advice = judge_repetition(
                 result,
@@ -155,6 +158,7 @@ class FaultRunEvaluator:
                 leftovers=self.leftovers,
             )
         else:
+            # The last fault is the one under test. Earlier ones only lead the run to its step.
             faulted = None if result.undone_after_commit else next(reversed(plan))
             saga_fault = Fault.REGRETTED
             verdict, details = self._find_inconclusive_verdict(result) or self._classify_run(result)
