@@ -99,7 +99,7 @@ class Timings:
     search_attribute_cache_seconds: float = 30
     """How long the result of the probe for a search attribute is reused.
 
-    Many sagas unwind at once during an outage, and Temporal Cloud rate-limits visibility queries.
+    Many sagas unwind concurrently during an outage, and Temporal Cloud rate-limits visibility queries.
     """
 
     # Waits past a pivot

@@ -1,7 +1,7 @@
 """The tasks that a process runs when its first worker starts. Each is repeated in the background until it succeeds.
 
 Until the check for a restored ledger has passed, the ledger is *held*: `ledger.hold` gives the reason, and the ledger
-client fails each call of a saga at once. The saga waits as it does in an outage, so it uses neither an attempt nor an
+client fails each call of a saga immediately. The saga waits as in an outage, so it uses neither an attempt nor an
 activity slot. `WorkerRuntime` opens the ledger already held, and only `_release_ledger` lifts the hold. This is
 unrelated to an operator's hold on a step.
 

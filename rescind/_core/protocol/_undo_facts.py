@@ -128,7 +128,7 @@ class LookupFacts:
     """What the latest lookup shows. The *baseline* is what the lookup showed before the step's call.
 
     Attributes:
-        finding: What the result shows by itself. It is `NO_LOOKUP` also if the lookup was skipped.
+        finding: What the result alone shows. It is `NO_LOOKUP` also if the lookup was skipped.
         attributed: What the result shows when compared with the baseline and the call's result.
         now: The result in the form of a baseline, unless the step is a `Tool`.
         before: The baseline, or None if the lookup can find only this step's effect, as one by idempotency key does.

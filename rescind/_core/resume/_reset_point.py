@@ -240,7 +240,7 @@ def _pick_task(run: ClosedRun, tasks: list[int], *, keeps_input: bool, is_reject
         return tasks[-1]
     if is_rejected:
         return tasks[0]  # an operator who has given up a step may have corrected it by a signal
-    # A reset delivers all later signals at once, but a late "withdraw" must stay late.
+    # A reset delivers all later signals together, but a late "withdraw" must stay late.
     return next((task for task in tasks if task > run.last_message), tasks[-1])
 
 
@@ -343,7 +343,7 @@ def _list_stops(run: ClosedRun, last_call: int) -> Iterator[_Span]:
 def _list_open_work(run: ClosedRun, pivot_task: int) -> Iterator[_Span]:
     """Yield the spans of the work that the new run could not take over, if it began in `pivot_task` or later."""
     for timer in run.timers.values():
-        # An overdue timer fires at once, so `wait_for` would cancel a charge that had succeeded in time.
+        # An overdue timer fires immediately, so `wait_for` would cancel a charge that had succeeded in time.
         if timer.is_overdue and timer.task >= pivot_task:
             yield _Span(timer.task, timer.end)
     for call in run.calls:

@@ -178,7 +178,7 @@ class ModelCall:
 
     @classmethod
     def find(cls, context: SagaContext) -> ModelCall | None:
-        """Return the model's call that the current task makes, or None if the workflow acts by itself.
+        """Return the model's call that the current task makes, or None if the call is the workflow's own.
 
         This reads the call stack, so call it in the caller's task, and use `run` to carry the result into another
         task. It may write a marker.
@@ -361,7 +361,7 @@ class ModelCall:
             return False
         if self.kind or other.kind:
             return True
-        # The function has passed both to `AgentCalls`. Calls that it passes at once, from sibling tasks, are a model's
+        # The function has passed both to `AgentCalls`. Calls that it passes together, from sibling tasks, are a model's
         # response and not its own sequence.
         return other.function_task in self.earlier_tasks
 

@@ -382,7 +382,7 @@ class Sweeper:
         if not saga.pivot:
             self.tally.resumed.append(saga.saga)
             return
-        # A reset has continued the saga. If it stops again at once, that stall must stay. `quiet` only falls if the
+        # A reset has continued the saga. If it stops again right away, that stall must stay. `quiet` only falls if the
         # ledger has been written since the saga was read. `look_again` returns at most one row here.
         ledger = self.runtime.ledger
         if all(now.quiet >= saga.quiet for now in await ledger.look_again([saga.saga])):

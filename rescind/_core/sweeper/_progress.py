@@ -123,7 +123,7 @@ class ProgressCheck:
 
     @property
     def _is_waiting_for_lookup(self) -> bool:
-        """Whether a step waits for a failing lookup. That wait ends by itself, with progress or with its own alert.
+        """Whether a step waits for a failing lookup. That wait always ends, with progress or with its own alert.
 
         By default it is as long as `no_progress_after`, so both would page for one outage. The sweeper therefore keeps
         quiet for one and a half times the wait, where the extra half covers a compensation's attempts afterwards.

@@ -256,7 +256,7 @@ async def keep_sweeping(client: Client, sweeping: Sweeping) -> None:
             return  # another worker created it first
     else:
         # Only the note is compared, and it has only the settings. Another edit to `_build_schedule`, such as a new
-        # timeout, does not by itself reach a schedule that exists.
+        # timeout, does not automatically reach a schedule that exists.
         # With a codec, the stored input must be encoded again in case its key has been rotated.
         if existing.state.note != wanted.state.note or client.data_converter.payload_codec:
             await handle.update(lambda update: _build_schedule_update(update, wanted))

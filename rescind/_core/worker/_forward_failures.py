@@ -69,7 +69,7 @@ _MAX_RECORDED_ERRORS = 10
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class _Classification:
-    """What an error proves by itself.
+    """What an error alone proves.
 
     Attributes:
         evidence: Whether the attempt had no effect, and whether the error is retryable.
