@@ -202,6 +202,18 @@ async def test_plan_with_a_key_or_body_filter_affects_only_matching_calls(ask: P
     assert [await book(*call) for call in calls] == [201, 403, 429, 201]
 
 
+async def test_random_plan_draws_its_calls_and_faults_from_its_seed(ask: ProviderClients) -> None:
+    async def draw(seed: int) -> list[int]:
+        await ask.reset()
+        await ask.plan("crm", "refuse", among=["unavailable", "throttled"], chance=0.5, seed=seed, calls=None)
+        return await read_statuses(ask, 20)
+
+    statuses = await draw(1)
+    assert set(statuses) == {200, 429, 503}
+    assert await draw(1) == statuses
+    assert await draw(2) != statuses
+
+
 async def test_plan_keeps_its_limit_under_concurrent_calls(ask: ProviderClients) -> None:
     await ask.plan("crm.get", "unavailable", calls=5)
     answers = await asyncio.gather(*(ask.http.get("/crm/orders/O-1001") for _ in range(30)))

@@ -20,6 +20,8 @@ from temporalio.exceptions import ApplicationError
 from temporalio.worker import Worker
 
 from rescind import Absent, Applied, Call, RescindPlugin, Risk, Tool
+from rescind._operator._connection import Server
+from rescind._operator._resume import preview_resume
 from rescind.ledger import Ledger
 from rescind.recovery import Sweeping
 from tests.rescind import toy_world
@@ -28,8 +30,8 @@ from tests.rescind.namespaces import new_namespace
 from tests.rescind.reconciliation.driver import ReconciliationDriver, until_awaiting_decision
 from tests.rescind.recovery.conftest import look_once
 from tests.rescind.saga import scripted
-from tests.rescind.saga.scripted import COMMIT, FAIL, WAIT, catch, finish, firm_step
-from tests.rescind.sagas import get_undone_things, until, until_called
+from tests.rescind.saga.scripted import COMMIT, FAIL, WAIT, catch, finish, firm_step, get_outcome
+from tests.rescind.sagas import eventually, get_undone_things, until, until_called
 from tests.rescind.toy_world import TOOLS, WORLDS, MakeThing, Thing, World
 from tests.support.postgres_cluster import run_replicated_ledger
 
@@ -40,7 +42,7 @@ HOLD, BILL = firm_step("hold"), firm_step("bill")
 PASSED = ["log", "passed"]
 
 STANDBYS = ("empty", "behind")
-STOPS = ("running", "failed", "terminated", "partial")
+STOPS = ("running", "failed", "terminated", "partial", "declined", "commits", "terminated and resumed")
 DECISIONS = {
     "confirm the pivot": ("make ship", "lose_reply", ["hold", "ship", "bill"]),
     "confirm": ("make bill", "refuse", ["hold", "ship"]),
@@ -94,8 +96,13 @@ class Order:
             call, behaviour, _ = DECISIONS[self.decision]
             self.world.plan[call] = [behaviour]
             script = [HOLD, ship, catch(BILL), firm_step("mail"), PASSED, WAIT, COMMIT]
+        elif self.ending in ("commits", "terminated and resumed"):
+            ship, bill = ["random_step", "ship", pivot], ["random_step", "bill", "MAKE_DEDUPLICATED"]
+            script = [HOLD, ["log", "held"], ["wait", "ship"], ship, PASSED, WAIT, bill, COMMIT]
         else:
             script = [HOLD, ["log", "held"], ["wait", "ship"], ship, PASSED, WAIT, FAIL]
+        if self.ending == "declined":
+            self.world.plan["make ship"] = ["refuse"]
         saga = scripted.saga(*script, pivot=pivot, approved=[SHIP_PART.name])
         self.handle = await scripted.start(self.desk, self.world, saga)
         await (self.desk.alerts(self.handle, 1) if self.decision else until_called(self.world, "held"))
@@ -116,6 +123,9 @@ class Order:
                 await self.desk.send_action(self.handle, "confirm", step, result={"name": "by hand"})
         if self.ending == "partial":
             await until_awaiting_decision(self.handle, "ship#1")
+            return
+        if self.ending == "declined":
+            assert await get_outcome(self.handle) == "SagaUndone"
             return
         await until_called(self.world, "passed")
         if self.ending == "failed":
@@ -198,6 +208,55 @@ async def test_lost_announcement_never_leads_to_a_refund(orders: Orders, standby
     view = await order.desk.view(order.handle)
     assert (view.state, view.pivot, view.status) == ("open", "ship#1", "stalled")
     assert (list(order.world.things), get_undone_things(order.world)) == (["hold", "ship"], [])
+
+
+@pytest.mark.parametrize("standby", STANDBYS)
+async def test_saga_whose_announcement_was_lost_commits_without_an_alert(
+    orders: Orders, standby: str
+) -> None:
+    order = orders[None, standby, "commits"]
+    assert await finish(order.handle) == []
+    await order.wait_for_status("done")
+    await look_once(order.desk.client, order.handle.id, Sweeping())
+
+    assert order.world.makes == {"hold": 1, "ship": 1, "bill": 1}
+    assert (get_undone_things(order.world), order.desk.pager.was_alerted(order.handle)) == ([], False)
+
+
+@pytest.mark.parametrize("standby", STANDBYS)
+async def test_lost_rollback_after_a_declined_pivot_is_neither_repeated_nor_alerted(
+    orders: Orders, standby: str
+) -> None:
+    order = orders[None, standby, "declined"]
+    await order.wait_for_status("undone")
+    await look_once(order.desk.client, order.handle.id, Sweeping())
+
+    assert (list(order.world.things), get_undone_things(order.world)) == ([], ["hold"])
+    assert not order.desk.pager.was_alerted(order.handle)
+
+
+@pytest.mark.parametrize("standby", STANDBYS)
+async def test_resume_finishes_a_terminated_saga_whose_announcement_was_lost(
+    orders: Orders, standby: str
+) -> None:
+    """The pivot has a random argument, so the reset point must follow it."""
+    order = orders[None, standby, "terminated and resumed"]
+    desk, server = order.desk, Server(order.desk.client, "orders")
+    await order.wait_for_status("stalled")
+    [alert, *_] = await desk.alerts(order.handle, 1)
+    assert [finding.key.partition("/")[0] for finding in alert.questions] == ["unfinished"]
+
+    [action] = (await preview_resume(server, desk.ledger, await desk.saga_id(order.handle))).actions
+    await action.send(server, who="anna", note=None, proof=None)
+    assert await finish(desk.client.get_workflow_handle(order.handle.id)) == []
+    await order.wait_for_status("done")
+    await eventually(lambda: [each.number for each in desk.pager.alerts if each.saga == alert.saga][-1] == 0)
+    assert (order.world.makes, get_undone_things(order.world)) == ({"hold": 1, "ship": 1, "bill": 1}, [])
+
+
+def test_failover_sends_no_alert_that_is_not_about_a_saga(orders: Orders) -> None:
+    pager = orders[None, "empty", "running"].desk.pager
+    assert [alert.text for alert in pager.alerts if alert.saga is None] == []
 
 
 @pytest.mark.parametrize("standby", STANDBYS)

@@ -132,6 +132,11 @@ class Interpreter:
             tool = tool.model_copy(update={"retries": Retries(tries=3, first_wait=wait, longest_wait=wait)})
         await saga_of_this_workflow().step(tool, toy.MakeThing(world=self.world, name=thing), **options)
 
+    async def random_step(self, thing: str, tool: str) -> None:
+        """Like `step`, with an argument that changes if a reset computes it again."""
+        request = toy.MakeThing(world=self.world, name=thing, padding=str(workflow.uuid4()))
+        await saga_of_this_workflow().step(getattr(toy, tool), request, name=thing)
+
     async def call(self, name: str) -> None:
         """Make a thing with an `undoable` activity. The first such step is named `add_scripted_thing#1`."""
         await self._start(add_scripted_thing, name)

@@ -1,6 +1,7 @@
 """Steps in Redis, declared as the manual recommends, are never wrong, although redis-py resends requests by itself."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
@@ -33,6 +34,7 @@ pytestmark = pytest.mark.timeout(3600)
 
 DELAY = timedelta(seconds=30)
 CONTROLS = ("queue_job_with_resends", "swap_plan_with_resends")
+SENT_ONCE = ("enable_feature_without_resends", "set_plan_without_resends")
 
 # The step's key stays after the undo, so that a late copy of the request is dropped.
 ADD = """if redis.call('exists', KEYS[2]) == 0 then
@@ -45,6 +47,10 @@ class Plan(BaseModel):
     """A before-image."""
 
     value: str
+
+
+class NameTaken(Exception):
+    """The key exists already."""
 
 
 def declare_counter(name: str, client: redis.Redis) -> list[Any]:
@@ -125,6 +131,32 @@ def declare_stream_entry(name: str, client: redis.Redis, **options: Any) -> list
     return [queue_job, drop_job]
 
 
+def declare_unique_name(name: str, client: redis.Redis) -> list[Any]:
+    """A create that is rejected if its name is taken. The undo would delete anybody's entry."""
+
+    @activity.defn(name=name)
+    def claim_name(user: str) -> None:
+        if not client.set(f"name:{user}", idempotency_key(), nx=True):
+            raise NameTaken(user)
+
+    def find_name(user: str) -> bool | None:
+        return client.get(f"name:{user}") == idempotency_key() or None
+
+    @activity.defn(name=f"undo_{name}")
+    def release_name(user: str) -> None:
+        client.delete(f"name:{user}")
+
+    undoable(
+        claim_name,
+        undo=release_name,
+        lookup=find_name,
+        lookup_by_key=True,
+        idempotent=False,
+        rejected=[NameTaken],
+    )
+    return [claim_name, release_name]
+
+
 def declare_setter(name: str, client: redis.Redis, *, stores_old_value: bool, **options: Any) -> list[Any]:
     """A setter that either stores the old value first, or takes it from the server's response."""
 
@@ -174,6 +206,7 @@ async def runs(port: int, stack_environment: dict[str, str]) -> list[Run]:
         admin.set(f"plan:{user}", "pro" if user.endswith(EXISTING) else "free")
         if user.endswith(EXISTING):
             admin.sadd(f"features:{user}", "beta")
+            admin.set(f"name:{user}", "another owner")
 
     kinds = {
         "add_credits": ((35,), lambda user: int(admin.get(f"credits:{user}") or 0), 35),
@@ -201,15 +234,26 @@ async def runs(port: int, stack_environment: dict[str, str]) -> list[Run]:
                 *declare_setter(
                     "swap_plan", sends_once, stores_old_value=False, rejected=[redis.ResponseError]
                 ),
+                *declare_unique_name("claim_name", sends_once),
+                *declare_set_member(SENT_ONCE[0], sends_once, rejected=[redis.ResponseError]),
+                *declare_setter(
+                    SENT_ONCE[1], sends_once, stores_old_value=True, rejected=[redis.ResponseError]
+                ),
                 *declare_stream_entry(CONTROLS[0], default, max_provider_delay=DELAY),
                 *declare_setter(CONTROLS[1], default, stores_old_value=False, max_provider_delay=DELAY),
             ]
             recommended = [*map(operation, kinds), operation("swap_plan", "set_plan")]
+            # A rejection ends the retries if the client sends each request once, so these need no limit.
+            sent_once = [
+                replace(operation(name, name.removesuffix("_without_resends")), attempts=0)
+                for name in SENT_ONCE
+            ]
+            recommended += sent_once
+            claim = Operation("claim_name", (), proxy, prepare, lambda user: admin.exists(f"name:{user}"), 1)
+            existing = [operation("enable_feature"), operation("set_plan"), *sent_once, claim]
             cases = build_cases(recommended, earlier=(operation("add_credits"),))
             cases += build_cases(recommended, user=REFUSED, endings=["commit"])
-            cases += build_cases(
-                map(operation, ["enable_feature", "set_plan"]), user=EXISTING, endings=["later failure"]
-            )
+            cases += build_cases(existing, user=EXISTING, endings=["later failure"])
             cases.append(Case(operation(CONTROLS[0], "queue_job"), "lost response", "commit"))
             cases.append(Case(operation(CONTROLS[1], "set_plan"), "lost response", "later failure"))
             return await run_trial(cases, activities, stack_environment)
@@ -242,6 +286,29 @@ def test_idempotent_call_needs_an_operator_only_if_a_late_copy_follows_its_undo(
         != ("unverified" if (run.case.operation.name, run.case.user) == ("set_plan", EXISTING) else "right")
         and not run.has_reported_late_request
     )
+
+
+@count_exemptions("field runs")
+def test_idempotent_call_without_resends_is_verified_or_alerts_of_a_late_request_or_unanswered_undo(
+    runs: list[Run],
+) -> None:
+    """These steps have the default provider delay."""
+    assert_none(
+        run
+        for run in select(runs, *SENT_ONCE)
+        if run.verdict
+        != ("unverified" if (run.case.operation.name, run.case.user) == (SENT_ONCE[1], EXISTING) else "right")
+        and not (run.has_reported_late_request or run.has_reported_unanswered_undo)
+    )
+
+
+def test_idempotent_call_without_resends_commits_unless_the_server_refuses_it(runs: list[Run]) -> None:
+    commits = [run for run in select(runs, *SENT_ONCE) if run.case.ending == "commit"]
+    assert_none(run for run in commits if run.has_committed == (run.case.user == REFUSED))
+
+
+def test_create_whose_name_is_taken_leaves_the_existing_entry(runs: list[Run]) -> None:
+    assert_none(run for run in select(runs, "claim_name") if run.verdict != "right")
 
 
 @pytest.mark.parametrize("name", CONTROLS)

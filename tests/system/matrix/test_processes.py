@@ -1,7 +1,8 @@
-"""Workers that are killed during an unwind, or suspended during a call until its saga has been undone."""
+"""Workers that are killed during a call or an unwind, or suspended during a call until its saga has been undone."""
 
 import asyncio
 import os
+import uuid
 from collections.abc import AsyncGenerator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -11,16 +12,23 @@ import pytest
 
 from embedded.world import World, difference, snapshot
 from rescind import RecordState, SagaState
-from rescind.ledger import SagaView
-from tests.rescind.sagas import Handle
+from rescind.ledger import Ledger, SagaView
+from tests.rescind.sagas import Handle, until
 from tests.rescind.tools.fake_providers import connect_fake_providers
 from tests.support.faults import Fault
 from tests.support.faults.http_proxy import Dialect, HttpFaults
 from tests.support.faults.http_wire import Answer
-from tests.system.harness import STALL_SECONDS, connect, wait_for_outcome
+from tests.system.harness import (
+    STALL_SECONDS,
+    connect,
+    fetch_verified_saga,
+    run_example_worker,
+    wait_for_outcome,
+)
 from tests.system.matrix.cells import Cell, Step, Trouble
 from tests.system.matrix.harness import Deployment, deploy
 from tests.system.matrix.resources import places_of
+from tests.workflows.business import new_order
 
 pytestmark = pytest.mark.timeout(2 * STALL_SECONDS)
 
@@ -72,6 +80,45 @@ async def test_killed_in_mid_unwind(stack_environment: dict[str, str], tmp_path:
         expected = ["ecs.deploy", "postgres.migrate", *["s3.create_bucket"] * 2, "git.create_branch"]
         assert (view.state, list_undo_attempts(view)) == (SagaState.CLOSED, expected)
         assert difference(before, await take_snapshot(deployment)) == []
+
+
+async def test_killed_during_each_call_of_an_order(stack_environment: dict[str, str], tmp_path: Path) -> None:
+    """Each call has taken effect. Only the mail has no lookup, so its order is undone and the mail is in doubt."""
+    client, queue = await connect(stack_environment), f"orders-{uuid.uuid4()}"
+    async with (
+        connect_fake_providers(stack_environment) as sandbox,
+        Ledger(stack_environment["RESCIND_LEDGER_DSN"], connections=1) as ledger,
+    ):
+        orders = at_crm, at_stripe, at_mail = [await new_order(sandbox) for _ in range(3)]
+        await sandbox.inject_fault("crm.change", "hang_after", contains=at_crm.order)
+        await sandbox.inject_fault("stripe.create_invoice", "hang_after", contains=at_stripe.customer)
+        await sandbox.inject_fault("mail.end", "hang_after", contains=at_mail.email)
+        handles = [
+            await client.start_workflow("FulfilOrder", order, id=order.order, task_queue=queue)
+            for order in orders
+        ]
+
+        async def has_each_call_acted() -> bool:
+            status = (await sandbox.order(at_crm.order))["status"]
+            invoices, mails = await sandbox.invoices(at_stripe.customer), await sandbox.mails(at_mail.email)
+            return status == "confirmed" and bool(invoices) and bool(mails)
+
+        async with run_example_worker(stack_environment, queue, tmp_path / "first.log") as first:
+            await until(has_each_call_acted, within=STALL_SECONDS)
+            await first.kill()
+        async with run_example_worker(stack_environment, queue, tmp_path / "second.log"):
+            outcomes = [(await wait_for_outcome(handle))[0] for handle in handles]
+
+        assert outcomes == ["COMPLETED", "COMPLETED", "UndoIncomplete"]
+        done = ("confirmed", ["open"], 1, ["applied"] * 3)
+        undone = ("on_hold", ["void"], 1, ["undone", "undone", "in_doubt"])
+        for order, handle, expected in zip(orders, handles, (done, done, undone), strict=True):
+            assert (
+                (await sandbox.order(order.order))["status"],
+                [invoice.status for invoice in await sandbox.invoices(order.customer)],
+                len(await sandbox.mails(order.email)),
+                [effect.state for effect in (await fetch_verified_saga(ledger, client, handle)).effects],
+            ) == expected
 
 
 @pytest.mark.parametrize(("tool", "step"), SUSPENDED)
