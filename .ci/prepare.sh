@@ -26,7 +26,6 @@ install_packages() {
   if [ "${is_release_check:-}" ]; then
     # For the field trial and the counts.
     command -v redis-server >/dev/null || missing+=(redis-server)
-    [ -x /usr/sbin/slapd ] || missing+=(slapd)
     command -v valgrind >/dev/null || missing+=(valgrind)
     # For tests/deploy/test_compose_up.py, which downloads its own Docker and Compose.
     [ -x /usr/sbin/debootstrap ] || missing+=(debootstrap)

@@ -9,15 +9,13 @@ from typing import Literal
 
 from tests.support.faults.script import Script
 
-Protocol = Literal["http", "postgres", "redis", "ldap", "mysql", "mongodb", "s3"]
+Protocol = Literal["http", "postgres", "redis", "mysql", "mongodb", "s3"]
 
 _USER = re.compile(rb"usr\d{6}[a-z]")
 _WRITES: dict[Protocol, bytes] = {
     "http": rb'^DELETE |"passenger":',
     "postgres": rb"COMMIT\x00",
     "redis": rb"^\*\d+\r\n\$\d+\r\n(SET|DEL|EVAL|SADD|SREM|XADD|XDEL)\r",
-    # A sequence, its length, a message ID, and the tag of a modify, add or delete request (RFC 4511, 4.1.1).
-    "ldap": rb"(?s)^\x30([\x00-\x7f]|\x81.|\x82..)\x02(\x01.|\x02..)[\x66\x68\x4a]",
     "mysql": rb"\x03COMMIT$",
     "mongodb": rb"\x02update\x00",
     "s3": rb"^(PUT|DELETE) ",

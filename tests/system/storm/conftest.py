@@ -1,5 +1,0 @@
-"""The tier of the tests in this folder."""
-
-import pytest
-
-pytestmark = pytest.mark.release
