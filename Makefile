@@ -16,9 +16,10 @@ AREA ?=
 # Exit code 5 means that the folder has no test of the tier.
 IN_AREA = tests/$(AREA) $(if $(AREA),|| [ $$? = 5 ])
 # Each process has its own servers and often waits for them, so there are more processes than cores.
+# tests/support/schedule.py gives the heavy files to only two of them.
 PROCESSES ?= 4
 # Every run leaves the outcome and duration of each test in its own file.
-PYTEST = $(BIN)/python -m pytest --numprocesses $(PROCESSES) --dist loadfile --no-loadscope-reorder --durations 10 \
+PYTEST = $(BIN)/python -m pytest --numprocesses $(PROCESSES) --dist loadfile --durations 10 \
   --junitxml build/test-results/$@-$(START_TIME).xml
 
 # Find or download the servers that can open the data directory $(1). Exit code 3 means that the download failed;

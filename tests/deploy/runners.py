@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import Any
 
 from tests.install.environments import ROOT, VirtualEnv, run_command
+from tests.support.forked import start
 
 Services = dict[str, dict[str, Any]]
 _, BUILD_STAGE, FINAL_STAGE = re.split(r"(?m)^FROM ", (ROOT / "Dockerfile").read_text())
 IMAGE_PACKAGES = shlex.split(re.findall(r"pip --python \S+ install (.*)", BUILD_STAGE)[0])
-_PIPED = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
 
 
 def resolve_mounts(text: str, service: dict[str, Any], volumes: Path) -> str:
@@ -73,7 +73,7 @@ class ProcessRunner:
     def start(self, name: str) -> None:
         command = resolve_command(self.services[name], self.directory)
         for _ in range(self.services[name].get("scale", 1)):
-            with (self.directory / f"{name}.out").open("a") as out:
+            with (self.directory / f"{name}.log").open("a") as out:
                 process = subprocess.Popen(
                     command, cwd=self.workdir, env=self._build_environment(name), stdout=out
                 )
@@ -85,11 +85,11 @@ class ProcessRunner:
         return run_command(*command, cwd=self.workdir, env=self._build_environment(name), exit_code=exit_code)
 
     def launch(self, name: str, *command: str) -> subprocess.Popen[str]:
-        """Like `execute`, but return the running command, with its output in one pipe."""
-        return subprocess.Popen(command, cwd=self.workdir, env=self._build_environment(name), **_PIPED)
+        """Like `execute`, but return the running command, with its output in one log."""
+        return start(command, self._build_environment(name), cwd=self.workdir)
 
     def read_output(self, name: str) -> str:
-        return (self.directory / f"{name}.out").read_text()
+        return (self.directory / f"{name}.log").read_text()
 
     def wait_until_healthy(self, name: str) -> None:
         deadline = time.monotonic() + 120

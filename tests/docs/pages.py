@@ -13,6 +13,7 @@ from collections import defaultdict
 from pathlib import Path
 
 from tests.install.environments import ROOT, run_command
+from tests.support.sdk_limits import add_deadlock_limit
 
 
 def text(page: str) -> str:
@@ -69,5 +70,10 @@ def run_pytest(folder: Path, *arguments: str, **variables: str) -> subprocess.Co
     kept["RESCIND_MCP_DIRECTORY"] = os.environ["RESCIND_MCP_DIRECTORY"]  # a temporary folder
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *arguments]
     return subprocess.run(
-        command, cwd=folder, env=kept | variables, capture_output=True, text=True, check=False
+        command,
+        cwd=folder,
+        env=add_deadlock_limit(kept | variables),
+        capture_output=True,
+        text=True,
+        check=False,
     )

@@ -57,8 +57,6 @@ def run_worker(project: Path, stack_environment: dict[str, str], model: Scripted
     environment = (
         {"PATH": os.environ["PATH"], "PYTHONUNBUFFERED": "1"} | stack_environment | model.environment()
     )
-    # A framework's imports in the first turn can pass for a deadlock on a busy machine, which would fail the Update.
-    environment["TEMPORAL_DEBUG"] = "1"
     with kill_on_exit(start([sys.executable, "agent_worker.py"], environment, cwd=project)) as worker:
         read_until(worker, "Ctrl-C")
         yield worker
@@ -177,7 +175,7 @@ def test_graph_that_asks_the_user_charges_once_and_replays(
     ]
     with scripted_model() as model:
         model.answers = [answer for run in runs for answer in run]
-        environment = stack_environment | model.environment() | {"TEMPORAL_DEBUG": "1"}
+        environment = stack_environment | model.environment()
         printed = run_python(project, environment, "-c", ANSWERING_USER, queue, str(cache))
     assert printed.splitlines() == ["done", "undone", "canceled"]
     assert re.findall(r"[A-Z]+\?", json.dumps(model.asked[2])) == ["COLOUR?", "SIZE?", "GIFT?"]

@@ -3,7 +3,6 @@
 import os
 import re
 import shlex
-import subprocess
 import sys
 from contextlib import ExitStack
 from pathlib import Path
@@ -38,9 +37,6 @@ FRAMEWORKS = {
         'LangGraphPlugin(graphs={"orders": graph})',
     ),
 }
-
-# On a busy machine, a framework's imports can pass for a deadlock.
-NO_DEADLOCK_CHECK = {"TEMPORAL_DEBUG": "1"}
 
 
 def write_agent_project(folder: Path) -> None:
@@ -86,7 +82,7 @@ def test_agent_transcript_commits_approved_order_and_undoes_rejected_one(
 ) -> None:
     """Each `ask.py` waits until a later command decides on its shipment."""
     write_agent_project(project)
-    environment = stack_environment | NO_DEADLOCK_CHECK | {"PYTHONUNBUFFERED": "1"}
+    environment = stack_environment | {"PYTHONUNBUFFERED": "1"}
 
     def to_arguments(command: str) -> list[str]:
         return [str(python), *shlex.split(re.sub("^rescind", "python -m rescind", command))[1:]]
@@ -134,11 +130,8 @@ def test_agent_sample_commits_on_success_and_rolls_back_on_failure(
             calls(("activity-reserve", {"order": "3", "item": "bed"})),
             *[Http(400)] * 3,  # a request beyond the script would get a 500, and be retried for half an hour
         ]
-        environment = (
-            {"PATH": os.environ["PATH"]} | stack_environment | model.environment() | NO_DEADLOCK_CHECK
-        )
-        # The worker's log goes to pytest. An unread pipe would hide it, and block the worker once it is full.
-        with kill_on_exit(subprocess.Popen([python, "agent_worker.py"], cwd=project, env=environment)):
+        environment = {"PATH": os.environ["PATH"]} | stack_environment | model.environment()
+        with kill_on_exit(start([python, "agent_worker.py"], environment, cwd=project)):
             printed = [
                 run_command(
                     python,
@@ -162,10 +155,8 @@ def reserve_chairs(count: int, project: Path, stack_environment: dict[str, str])
     with serve_endpoint() as endpoint:
         turns = ([("activity-reserve", {"order": str(order), "item": "chair"})] for order in range(count))
         endpoint.script = [*turns, OUTCOME]
-        environment = stack_environment | endpoint.environment() | NO_DEADLOCK_CHECK
-        with kill_on_exit(
-            subprocess.Popen([sys.executable, "agent_worker.py"], cwd=project, env=environment)
-        ):
+        environment = stack_environment | endpoint.environment()
+        with kill_on_exit(start([sys.executable, "agent_worker.py"], environment, cwd=project)):
             assert run_python(project, stack_environment, "ask.py", project.name, "Chairs") == "done\n"
     assert run_python(project, stack_environment, "shop.py").count("chair") == count
     assert endpoint.violations == []

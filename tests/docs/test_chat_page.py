@@ -18,7 +18,7 @@ from tests.docs.test_agents_page import use_real_model, write_agent_project
 from tests.rescind.agents.chat_scenarios import read_output, undo
 from tests.rescind.agents.scenarios import DONE, GIVE_UP
 from tests.rescind.sagas import eventually
-from tests.support.forked import kill_on_exit
+from tests.support.forked import kill_on_exit, start
 
 pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
 
@@ -36,8 +36,7 @@ from toolbox import TOOLS
 
 async def main():
     client = await Client.connect(os.environ["TEMPORAL_ADDRESS"], plugins=[PydanticAIPlugin(), RescindPlugin(TOOLS)])
-    # Pydantic AI imports its price list in the first turn, which on a busy machine can pass for a deadlock.
-    await Worker(client, task_queue=sys.argv[1], workflows=[Chat], debug_mode=True).run()
+    await Worker(client, task_queue=sys.argv[1], workflows=[Chat]).run()
 
 asyncio.run(main())
 """
@@ -63,9 +62,7 @@ async def test_chat_sample_survives_worker_kill_and_undoes_early_turn(
 
     def start_worker() -> AbstractContextManager[subprocess.Popen[str]]:
         environment = {"PATH": os.environ["PATH"]} | stack_environment | model.environment()
-        return kill_on_exit(
-            subprocess.Popen([sys.executable, "-c", WORKER, name], cwd=project, env=environment, text=True)
-        )
+        return kill_on_exit(start([sys.executable, "-c", WORKER, name], environment, cwd=project))
 
     first_run = await client.start_workflow("Chat", args=[0, []], id=name, task_queue=name)
     with scripted_model() as model:

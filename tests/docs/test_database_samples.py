@@ -1,7 +1,6 @@
 """The manual's Django project, and its step for other databases, survive the faults of `check_saga`."""
 
 import shutil
-import subprocess
 import sys
 from pathlib import Path
 
@@ -10,7 +9,7 @@ import pytest
 
 from tests.docs.pages import ROOT, run_pytest, run_python, write_files
 from tests.support.databases import create_database
-from tests.support.forked import kill_on_exit
+from tests.support.forked import kill_on_exit, start
 
 pytestmark = pytest.mark.release
 
@@ -75,7 +74,7 @@ def shop(project: Path, stack_environment: dict[str, str]) -> dict[str, str]:
 
 def test_django_view_sells_the_last_item_and_rolls_back_the_next_order(project: Path, shop) -> None:
     run_python(project, shop, "-m", "django", "migrate")
-    with kill_on_exit(subprocess.Popen([sys.executable, "-m", "django", "worker"], cwd=project, env=shop)):
+    with kill_on_exit(start([sys.executable, "-m", "django", "worker"], shop, cwd=project)):
         output = run_python(project, shop, "-m", "django", "shell", "-v0", "-c", BUY_TWICE)
     with psycopg.connect(shop["SHOP_DSN"]) as db:
         rows = db.execute("select available, shop_order.id from shop_item, shop_order").fetchall()

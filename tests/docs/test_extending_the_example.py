@@ -114,17 +114,7 @@ def terminal(tmp_path: Path) -> Iterator[subprocess.Popen[str]]:
         path = os.pathsep.join(
             [str(Path(sys.executable).parent), str(postgres.binaries()), environment["PATH"]]
         )
-        with subprocess.Popen(
-            ["bash"],
-            cwd=ROOT,
-            env=environment | {"PATH": path},
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-            bufsize=1,
-            start_new_session=True,
-        ) as shell:
+        with start(["bash"], environment | {"PATH": path}, session=True, has_input=True) as shell:
             yield shell
             with suppress(ProcessLookupError):
                 os.killpg(shell.pid, signal.SIGKILL)

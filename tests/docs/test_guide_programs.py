@@ -13,7 +13,7 @@ from sqlalchemy import URL
 from rescind.testing import own_database
 from tests.docs.pages import ROOT, run_pytest, run_python, text, write_files, write_project
 from tests.docs.test_quick_start_page import is_shown, read_transcript
-from tests.support.forked import kill_on_exit
+from tests.support.forked import kill_on_exit, start
 from tests.support.polling import wait_until
 
 
@@ -63,7 +63,7 @@ def test_invoice_is_sent_after_approval(project: Path, stack_environment: dict[s
     write_project(folder)
     write_files(page, folder)
     command, environment = [sys.executable, "invoices.py"], stack_environment | {"PYTHONPATH": str(ROOT)}
-    program = subprocess.Popen(command, cwd=folder, env=environment, stdout=subprocess.PIPE, text=True)
+    program = start(command, environment, err=sys.__stderr__, cwd=folder)
     with program, kill_on_exit(program):
         wait_until(lambda: "invoice-30" in run_python(folder, environment, "-m", "rescind", "approvals"), 150)
         assert_transcript(page, folder, environment)

@@ -1,7 +1,6 @@
 """The three pages that a newcomer reads stay short, and their payment saga works as shown."""
 
 import re
-import subprocess
 import sys
 from pathlib import Path
 
@@ -11,7 +10,7 @@ from tests.docs.pages import ROOT, find_blocks, replace_text, run_pytest, run_py
 from tests.docs.test_links import prose
 from tests.docs.test_quick_start_page import is_shown, read_transcript
 from tests.install.environments import run_command
-from tests.support.forked import kill_on_exit
+from tests.support.forked import kill_on_exit, start
 
 PATH = re.findall(r"\((\S+\.md)\)", text("docs/index.md").split("\n## ")[1])
 PROSE = "\n".join(prose(ROOT / "docs" / page) for page in PATH)
@@ -74,9 +73,7 @@ def test_programs_of_the_path_and_the_readme_pass_strict_mypy(tmp_path: Path) ->
 @pytest.mark.release
 def test_sales_print_shown_output(project: Path, stack_environment: dict[str, str]) -> None:
     write_files(PAGE, project)
-    with kill_on_exit(
-        subprocess.Popen([sys.executable, "ticket_worker.py"], cwd=project, env=stack_environment)
-    ):
+    with kill_on_exit(start([sys.executable, "ticket_worker.py"], stack_environment, cwd=project)):
         for command, shown in SALES:
             output = run_python(project, stack_environment, *command.split()[1:])
             assert is_shown(shown, output), output

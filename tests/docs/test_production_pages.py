@@ -24,7 +24,8 @@ from tests.docs.pages import replace_text, text, write_files, write_project
 from tests.docs.test_quick_start_page import is_shown, read_transcript
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.namespaces import new_namespace
-from tests.support.forked import kill_on_exit
+from tests.support.forked import kill_on_exit, start
+from tests.support.logs import keep_log
 from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.release
@@ -66,14 +67,10 @@ class Shell:
 
     def start_worker(self) -> None:
         with self.log.open("w") as log:
-            self.worker = subprocess.Popen(
-                [sys.executable, "ticket_worker.py"],
-                cwd=self.project,
-                env=self.environment,
-                stdout=log,
-                stderr=log,
+            self.worker = start(
+                [sys.executable, "ticket_worker.py"], self.environment, out=log, cwd=self.project
             )
-        self.cleanup.callback(lambda: sys.stdout.write(self.log.read_text()))  # shown on a failure
+        keep_log(self.log)
         self.cleanup.enter_context(kill_on_exit(self.worker))
 
     def follow(self, page: str, *, until: str | None = None) -> None:
@@ -85,7 +82,7 @@ class Shell:
             elif command == "python ticket_worker.py &":
                 self.start_worker()
             elif command.endswith(" &"):
-                process = subprocess.Popen(command.split()[:-1], cwd=self.project, env=self.environment)
+                process = start(command.split()[:-1], self.environment, cwd=self.project)
                 self.cleanup.enter_context(kill_on_exit(process))
             elif command.startswith(("rescind doctor", "rescind show sale")):  # these follow background work
                 wait_until(lambda c=command, s=shown: self.matches(s, self.run(c).stdout), PATIENCE_SECONDS)
@@ -181,7 +178,7 @@ def test_production_worker_ships_an_order_and_finishes_its_step_on_sigterm(shell
     assert not re.search("WARNING|ERROR", shell.log.read_text())
 
     command = [sys.executable, "starter.py", "19", "sofa"]
-    with kill_on_exit(subprocess.Popen(command, cwd=shell.project, env=shell.environment)):
+    with kill_on_exit(start(command, shell.environment, cwd=shell.project)):
         shell.wait_for_log("The sofa is paid")
         shell.worker.terminate()
         shell.wait_for_log("Beginning worker shutdown")
@@ -203,7 +200,7 @@ def test_runbook_prints_shown_alert_and_output(shell: Shell) -> None:
 
     shell.run("python starter.py 35 safe")
     command = [sys.executable, "starter.py", "34", "lamp"]
-    with kill_on_exit(subprocess.Popen(command, cwd=shell.project, env=shell.environment)):
+    with kill_on_exit(start(command, shell.environment, cwd=shell.project)):
         shell.wait_for_log("the courier is unavailable")
         for line in "".join(re.findall(r"```sh\n(.*?)```", text(RUNBOOK), re.DOTALL)).splitlines():
             is_retry = "retry --tool" in line  # it needs a confirmation, and the refund is refused again

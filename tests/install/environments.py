@@ -10,6 +10,8 @@ from pathlib import Path
 
 from uv import find_uv_bin
 
+from tests.support.sdk_limits import add_deadlock_limit
+
 ROOT = Path(__file__).parents[2]
 CONSTRAINTS = ROOT / "constraints.txt"
 UV = find_uv_bin()
@@ -27,7 +29,13 @@ def run_command(
 ) -> str:
     """Run a command, require the exit code and return its standard output."""
     result = subprocess.run(
-        command, cwd=cwd, env=env, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
+        command,
+        cwd=cwd,
+        env=add_deadlock_limit(env),
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        check=False,
     )
     assert result.returncode == exit_code, f"{command}\n{result.stdout}\n{result.stderr}"
     return result.stdout

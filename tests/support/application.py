@@ -30,7 +30,7 @@ class Application:
     def started(
         self, program: str, *args: str, **settings: str
     ) -> AbstractContextManager[subprocess.Popen[str]]:
-        """Start a program with its output in one pipe, and kill it when the block exits."""
+        """Start a program with its output in one log, and kill it when the block exits."""
         return kill_on_exit(start([program, *args], self.environment | settings))
 
     def run(self, program: str, *args: str, **settings: str) -> CommandResult:

@@ -1,13 +1,13 @@
 """An OpenID Connect provider that logs in anyone. It has its own process, because it emits and refilters warnings."""
 
-import subprocess
+import os
 import sys
 import time
 from collections.abc import Generator
 from contextlib import contextmanager
 
 from rescind_dev import ports
-from tests.support.forked import kill_on_exit
+from tests.support.forked import kill_on_exit, start
 
 
 @contextmanager
@@ -15,9 +15,7 @@ def run_login_provider(*options: str) -> Generator[str]:
     """Run oidc-provider-mock with its command line options, and yield the issuer."""
     port = ports.any_free()
     command = [sys.executable, "-m", "oidc_provider_mock", "--port", str(port), *options]
-    with kill_on_exit(
-        subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    ) as process:
+    with kill_on_exit(start(command, os.environ)) as process:
         while not ports.answers(port):
             assert process.poll() is None, f"the login provider exited: {command}"
             time.sleep(0.05)

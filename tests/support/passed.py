@@ -50,7 +50,9 @@ class PassedTests:
         names = subprocess.check_output(command, cwd=root, text=True).split("\0")
         self._files = {name: (root / name).read_bytes() for name in names if (root / name).is_file()}
         self._hashes = {name: name + hashlib.sha256(data).hexdigest() for name, data in self._files.items()}
-        self._manual = {name for name in self._files if re.match(r"docs/|(tests/)?\w+\.md$", name)}
+        self._manual = {
+            name for name in self._files if re.match(r"docs/|(tests/|benchmarks/.*)?\w+\.md$", name)
+        }
         source = [name for name in self._files.keys() - self._manual if not name.startswith("tests/")]
         self.state = _hash(map(self._hashes.get, source))
         self._settings = [sys.version, version("temporalio")] + [

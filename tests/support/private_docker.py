@@ -13,6 +13,7 @@ from pathlib import Path
 import docker
 
 from tests.support.containers import ENGINE_SETTING
+from tests.support.logs import keep_log
 
 START_LIMIT = 60.0
 """Seconds."""
@@ -39,6 +40,7 @@ def own_engine() -> Generator[str]:
         log = Path(folder) / "log"
         with log.open("wb") as out:
             engine = subprocess.Popen([*command, "--ip6tables=false"], stdout=out, stderr=out)
+        keep_log(log)
         try:
             _wait_for(address, engine, log)
             yield address

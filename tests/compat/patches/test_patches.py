@@ -19,6 +19,7 @@ from tests.compat.discovery import (
 )
 from tests.compat.patches import FOLDER, find_scenario_module
 from tests.compat.patches.scenarios import TOOLS, ReachPatch
+from tests.support.sdk_limits import long_deadlock_limit
 
 pytestmark = pytest.mark.ci
 
@@ -33,11 +34,9 @@ async def replay(patch: str, folder: Path = FOLDER) -> None:
     by_name = find_product_workflows() | {workflow._Definition.must_from_class(scenario).name: scenario}
     tools = {tool.name: tool for tool in [*TOOLS, *getattr(module, "TOOLS", ())]}
     plugin = RescindPlugin(list(tools.values()), ledger="dbname=never_opened")
-    # debug_mode lifts the 2 s wall-clock limit per task, which a busy machine exceeds. A replayer does not retry.
-    replayer = Replayer(
-        workflows=[by_name[started["workflowType"]["name"]]], plugins=[plugin], debug_mode=True
-    )
-    await replayer.replay_workflow(WorkflowHistory.from_json(started["workflowId"], history))
+    replayer = Replayer(workflows=[by_name[started["workflowType"]["name"]]], plugins=[plugin])
+    with long_deadlock_limit():  # a replayer does not retry a task
+        await replayer.replay_workflow(WorkflowHistory.from_json(started["workflowId"], history))
 
 
 def test_every_patch_has_a_history() -> None:

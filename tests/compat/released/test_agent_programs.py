@@ -1,7 +1,6 @@
 """The agents and the plan from the manual of 0.9.0 run as that manual told its readers to run them."""
 
 import shutil
-import subprocess
 import sys
 from collections.abc import Generator
 from contextlib import contextmanager
@@ -14,10 +13,9 @@ from tests.compat.released.test_programs import PROGRAMS, own_environment, serve
 from tests.docs.pages import replace_text, run_python
 from tests.docs.test_agent_activities_page import strands_python, wheel
 from tests.docs.test_agent_recipes import USER
-from tests.docs.test_agents_page import NO_DEADLOCK_CHECK
 from tests.install.environments import run_command
 from tests.rescind.agents.scenarios import DONE, report_outcome
-from tests.support.forked import kill_on_exit
+from tests.support.forked import kill_on_exit, start
 
 __all__ = ["own_environment", "server", "strands_python", "wheel"]
 
@@ -69,8 +67,8 @@ def run_agent(folder: Path, environment: dict[str, str], python: str = sys.execu
     )
     offline = {"OTEL_SDK_DISABLED": "true", "AWS_EC2_METADATA_DISABLED": "true"}
     with scripted_model() as model:
-        variables = environment | model.environment() | NO_DEADLOCK_CHECK | offline
-        with kill_on_exit(subprocess.Popen([python, "agent_worker.py"], cwd=folder, env=variables)):
+        variables = environment | model.environment() | offline
+        with kill_on_exit(start([python, "agent_worker.py"], variables, cwd=folder)):
             yield model
 
 

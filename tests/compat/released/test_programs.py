@@ -98,7 +98,7 @@ def test_transfer_goes_forward_past_its_pivot(own_environment: dict[str, str], t
         partial(run_python, tmp_path, own_environment, "-m", "rescind"),
     )
     shutil.copytree(PROGRAMS / "pivot_0_6", tmp_path, dirs_exist_ok=True)
-    program = subprocess.Popen(command, cwd=tmp_path, env=own_environment, stdout=subprocess.PIPE, text=True)
+    program = start(command, own_environment, err=sys.__stderr__, cwd=tmp_path)
     with program, kill_on_exit(program):
         wait_until(lambda: "transfer-ben" in rescind("unresolved"), 150)
         rescind("approve", "transfer-ben")
@@ -116,9 +116,7 @@ def test_sales_subscriptions_and_payouts_keep_their_balances(tmp_path: Path) -> 
 def test_ticket_is_sold_or_refunded(program: str, own_environment: dict[str, str], tmp_path: Path) -> None:
     shutil.copytree(PROGRAMS / program, tmp_path, dirs_exist_ok=True)
     sell = partial(run_python, tmp_path, own_environment, "sell.py")
-    with kill_on_exit(
-        subprocess.Popen([sys.executable, "ticket_worker.py"], cwd=tmp_path, env=own_environment)
-    ):
+    with kill_on_exit(start([sys.executable, "ticket_worker.py"], own_environment, cwd=tmp_path)):
         assert sell("51", "opera").startswith("ticket ")
         assert sell("52", "final") == "undone: the final is sold out\n"
 

@@ -14,6 +14,7 @@ from temporalio.client import Client, WorkflowFailureError, WorkflowHandle, Work
 from tests.compat.released.compare import FOLDER
 from tests.compat.released.interfaces import run_json_command
 from tests.rescind.ledger.postgres import Server
+from tests.support.forked import kill_on_exit, read_until, start
 
 Handle = WorkflowHandle[Any, Any]
 QUEUE = "warehouse"
@@ -34,20 +35,12 @@ async def run_worker(
     script: str, queue: str, environment: dict[str, str], release: Path, cwd: Path | None = None
 ) -> AsyncGenerator[None]:
     """Run a worker script with the SDK from `release`, an archive or a checkout, and kill it on exit."""
-    process = await asyncio.create_subprocess_exec(
-        *(sys.executable, FOLDER / script, queue),
-        env=os.environ | environment | {"PYTHONPATH": str(release)},
-        cwd=cwd,
-        stdout=asyncio.subprocess.PIPE,
-    )
-    try:
-        assert process.stdout is not None
-        assert (await process.stdout.readline()).decode().strip() == str(release / "rescind")
+    variables = os.environ | environment | {"PYTHONPATH": str(release)}
+    with kill_on_exit(
+        start([sys.executable, FOLDER / script, queue], variables, cwd=cwd or Path.cwd())
+    ) as process:
+        await asyncio.to_thread(read_until, process, f"{release / 'rescind'}\n")
         yield
-    finally:
-        if process.returncode is None:
-            process.kill()
-        await process.wait()
 
 
 def create_environment(

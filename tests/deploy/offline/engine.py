@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from rescind_dev.ports import answers, any_free
+from tests.support.forked import start
 from tests.support.machine_lock import alone
 from tests.support.polling import wait_until
 
@@ -34,7 +35,7 @@ class Engine:
         """Require the command's exit code, and return its standard output."""
         with self.log.open("a") as log:
             print("$", *command, file=log, flush=True)
-            start = log.tell()
+            offset = log.tell()
             result = subprocess.run(
                 self._enter(*command),
                 cwd=cwd,
@@ -46,20 +47,12 @@ class Engine:
                 check=False,
             )
             log.write(result.stdout)
-        assert result.returncode == exit_code, f"{command}\n{self.log.read_bytes()[start:].decode()}"
+        assert result.returncode == exit_code, f"{command}\n{self.log.read_bytes()[offset:].decode()}"
         return result.stdout
 
     def launch(self, *command: str, cwd: Path) -> subprocess.Popen[str]:
-        """Like `run`, but return the running command, with its output in one pipe."""
-        return subprocess.Popen(
-            self._enter(*command),
-            cwd=cwd,
-            env=self.environment,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-        )
+        """Like `run`, but return the running command, with its output in one log."""
+        return start(self._enter(*command), self.environment, cwd=cwd)
 
     @contextmanager
     def forward(self, published_port: int) -> Generator[int]:

@@ -71,7 +71,6 @@ async def work(queue: str) -> None:
                 task_queue=f"{queue}-{name}",
                 workflows=[ThreeTurns],
                 activities=activities,
-                debug_mode=True,  # on a busy machine, building the catalogue's schemas can pass for a deadlock
             )
         )
     print("ready", flush=True)  # noqa: T201

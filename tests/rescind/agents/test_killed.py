@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import subprocess
 import sys
 import threading
 import uuid
@@ -16,6 +17,7 @@ from tests.rescind.agents.scenarios import make
 from tests.rescind.agents.test_run_agent import FINISH, order
 from tests.rescind.sagas import Sagas, eventually
 from tests.rescind.toy_world import WORLDS, Behaviour, World
+from tests.support.forked import kill_on_exit, start
 from tests.system.model.remote_state import served
 
 pytestmark = [pytest.mark.release, pytest.mark.timeout(500)]
@@ -28,21 +30,14 @@ class Mortal:
     queue: str
     environment: dict[str, str]
     deaths: int = 0
-    _process: asyncio.subprocess.Process | None = None
+    _process: subprocess.Popen[str] | None = None
 
     async def live(self) -> None:
         """Live for ever."""
         while True:
-            command = ("-m", "tests.rescind.agents.worker", self.queue)
-            self._process = await asyncio.create_subprocess_exec(
-                sys.executable, *command, env=self.environment, stderr=asyncio.subprocess.DEVNULL
-            )
-            try:
-                await self._process.wait()
-            finally:
-                if self._process.returncode is None:
-                    self._process.kill()
-                    await self._process.wait()
+            command = [sys.executable, "-m", "tests.rescind.agents.worker", self.queue]
+            with kill_on_exit(start(command, self.environment)) as self._process:
+                await asyncio.to_thread(self._process.wait)
 
     def die(self) -> None:
         """Die at once."""

@@ -21,6 +21,7 @@ from tests.rescind.agents.scenarios import ASKED, DONE, make, report_outcome
 from tests.rescind.namespaces import define_task_queue
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_world import World
+from tests.support.sdk_limits import long_deadlock_limit
 
 OPTIONS: dict[str, Any] = {"start_to_close_timeout": timedelta(minutes=1)}
 FAILED = report_outcome(success=False, summary="sold out")
@@ -112,7 +113,14 @@ async def client(stack_environment: dict[str, str], ledger_dsn: str, one_model: 
     return await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=plugins)
 
 
-task_queue = define_task_queue(workflows=[Delegate], debug_mode=True)
+@pytest.fixture(scope="module", autouse=True)
+def slow_imports():
+    """The framework's imports in the first turn take seconds on a busy machine."""
+    with long_deadlock_limit():
+        yield
+
+
+task_queue = define_task_queue(workflows=[Delegate])
 
 ASK = calls(("ask", {"input": "go"}))
 

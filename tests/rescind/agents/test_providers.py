@@ -1,11 +1,9 @@
 """The providers' real clients send valid schemas and conversations with the example's whole catalogue."""
 
 import os
-import subprocess
 import sys
 import uuid
 from collections.abc import Iterator
-from datetime import timedelta
 
 import pytest
 
@@ -13,7 +11,7 @@ from activities.catalogue import CATALOGUE
 from tests.rescind.agents.providers import OUTCOME, Endpoint, serve_endpoint
 from tests.rescind.sagas import Sagas, get_undone_things
 from tests.rescind.toy_world import World
-from tests.support.forked import kill_on_exit, read_until
+from tests.support.forked import kill_on_exit, read_until, start
 from tests.system.model.remote_state import served
 
 pytestmark = pytest.mark.release
@@ -38,9 +36,7 @@ def endpoint(stack_environment: dict[str, str], ledger_dsn: str) -> Iterator[End
     with serve_endpoint() as serving, served() as worlds:
         environment = stack_environment | serving.environment()
         environment |= {"PATH": os.environ["PATH"], "RESCIND_MODEL_WORLDS": worlds}
-        worker = subprocess.Popen(
-            [sys.executable, "-c", WORK, QUEUE], env=environment, stdout=subprocess.PIPE, text=True
-        )
+        worker = start([sys.executable, "-c", WORK, QUEUE], environment)
         with kill_on_exit(worker):
             read_until(worker, "ready")
             yield serving
@@ -80,7 +76,6 @@ async def test_provider_accepts_conversation_and_permanent_error_rolls_back(
         args=[framework, provider],
         id=world.name,
         task_queue=queue,
-        task_timeout=timedelta(seconds=120),
     )
     assert endpoint.violations == []
     assert (replies, len(endpoint.offered)) == (["done", "done", "SagaUndone"], requests)

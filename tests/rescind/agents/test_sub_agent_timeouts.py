@@ -4,7 +4,6 @@ import asyncio
 import gc
 from collections.abc import Iterator
 from contextlib import suppress
-from datetime import timedelta
 
 import pytest
 from agents import Agent, Runner
@@ -58,14 +57,14 @@ class DelegateInTime:
 
 
 # Without a cache, the workflow is evicted after each of its tasks.
-task_queue = define_task_queue(workflows=[DelegateInTime], debug_mode=True, max_cached_workflows=0)
+task_queue = define_task_queue(workflows=[DelegateInTime], max_cached_workflows=0)
 
 
 async def start(model: Scripted, world: World, sagas: Sagas, first: list, seconds: float) -> Handle:
     world.plan["make slow"] = ["held"]
     again = [ASK, calls(make(world, "second")), DONE]
     model.answers = [ASK, calls(*first), calls(make(world, "slow")), *again, DONE]
-    handle = await sagas.start(DelegateInTime.run, seconds, task_timeout=timedelta(minutes=1))
+    handle = await sagas.start(DelegateInTime.run, seconds)
     await until_called(world, "make slow")
     return handle
 

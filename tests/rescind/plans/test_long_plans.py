@@ -48,9 +48,7 @@ async def test_long_plan_activations_do_bounded_work(plans: Plans, new_worker: N
     """The plan runs as many steps at a time as it may. Debug mode lifts Temporal's limit for the profiler."""
     CALLS.clear()
     steps = [plans.make(f"s{n}", *([f"s{n - 100}"] if n >= 100 else [])) for n in range(STEPS)]
-    async with new_worker(
-        workflows=[ExecutePlan], workflow_runner=CountingRunner(), max_cached_workflows=10, debug_mode=True
-    ):
+    async with new_worker(workflows=[ExecutePlan], workflow_runner=CountingRunner(), max_cached_workflows=10):
         done = await plans.done(*steps, parallel=100)
     assert len(done.steps) == STEPS
     assert max(CALLS) < MAX_CALLS, sorted(CALLS)[-5:]

@@ -1,7 +1,8 @@
-"""Runs the project's programs from their command lines without paying for their imports each time.
+"""Starts the programs that tests run, each with a log file and the running test's SDK limits.
 
-On Linux, Python programs are forked from a server that has preloaded the modules (see `__main__.py`), and get the
-test's current `TIMINGS`. Other programs and platforms use an ordinary subprocess, which keeps the real values.
+On Linux, Python programs are forked from a server that has preloaded the modules (see `__main__.py`), which saves
+their imports. They get the test's current `TIMINGS`. Other programs and platforms use an ordinary subprocess,
+which keeps the real values.
 """
 
 import atexit
@@ -13,7 +14,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Generator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import IO
@@ -21,6 +22,8 @@ from typing import IO
 from typing_extensions import override
 
 from rescind._core._timings import TIMINGS
+from tests.support.logs import open_log
+from tests.support.sdk_limits import add_deadlock_limit
 
 ROOT = Path(__file__).parents[3]
 MAX_MESSAGE_BYTES = 1 << 20
@@ -50,42 +53,55 @@ def run(command: Sequence[str], environment: Mapping[str, str], *, timeout: floa
 
 
 def start(
-    command: Sequence[str],
+    command: Sequence[str | Path],
     environment: Mapping[str, str],
     *,
     out: IO[str] | None = None,
     err: IO[str] | None = None,
     cwd: Path = ROOT,
     session: bool = False,
+    has_input: bool = False,
 ) -> subprocess.Popen[str]:
-    """Start a program with empty standard input.
+    """Start a program. Its output goes to a file, so it never blocks on a pipe that the test has stopped reading.
 
     Args:
         command: `x.py`, `-m MODULE` or the path of an executable, followed by its arguments.
         environment: The complete environment. Nothing is inherited.
-        out: The file for standard output. None creates a pipe.
+        out: The file for standard output. None creates a log, which the result's `stdout` follows.
         err: The file for standard error. None merges it into standard output.
         cwd: The working directory.
         session: Whether to start a new session and process group.
+        has_input: Whether standard input is a pipe instead of empty. Such a program is not forked.
     """
-    is_python = command[0] == "-m" or command[0].endswith(".py")
-    if is_python and sys.platform == "linux":
-        return _ForkedProcess(command, environment, out, err, cwd, session=session)
-    return subprocess.Popen(
-        [sys.executable, *command] if is_python else command,
-        env=environment,
-        cwd=cwd,
-        stdin=subprocess.DEVNULL,
-        stdout=out or subprocess.PIPE,
-        stderr=err or subprocess.STDOUT,
-        start_new_session=session,
-        text=True,
-    )
+    words = [str(word) for word in command]
+    environment = add_deadlock_limit(environment)
+    is_python = words[0] == "-m" or words[0].endswith(".py")
+    with ExitStack() as opened:
+        reader = None
+        if out is None:
+            out, reader = open_log("-".join(Path(word).name for word in words[:3])[:60])
+            opened.enter_context(out)
+        if is_python and sys.platform == "linux" and not has_input:
+            process = _ForkedProcess(words, environment, out, err or out, cwd, session=session)
+        else:
+            process = _LoggedProcess(
+                [sys.executable, *words] if is_python else words,
+                env=environment,
+                cwd=cwd,
+                stdin=subprocess.PIPE if has_input else subprocess.DEVNULL,
+                stdout=out,
+                stderr=err or out,
+                start_new_session=session,
+                text=True,
+                bufsize=1,
+            )
+    process.stdout = reader
+    return process
 
 
 @contextmanager
 def kill_on_exit(process: subprocess.Popen[str]) -> Generator[subprocess.Popen[str]]:
-    """Kill the process and close its output pipe when the block exits."""
+    """Kill the process and close its log when the block exits."""
     try:
         yield process
     finally:
@@ -106,22 +122,33 @@ def read_until(process: subprocess.Popen[str], text: str) -> str:
     raise AssertionError(f"the process exited without printing {text!r}: {output}")
 
 
-class _ForkedProcess(subprocess.Popen[str]):
+class _LoggedProcess(subprocess.Popen[str]):
+    """A process whose `stdout` follows a log."""
+
+    @override
+    def communicate(self, input: str | None = None, timeout: float | None = None) -> tuple[str, str]:
+        self.wait(timeout)
+        if self.stdout is None or self.stdout.closed:
+            return "", ""
+        with self.stdout:
+            return self.stdout.read(), ""
+
+
+class _ForkedProcess(_LoggedProcess):
     """A child of the fork server, which reports the child's PID and exit code over a socket."""
 
     def __init__(
         self,
         command: Sequence[str],
         environment: Mapping[str, str],
-        out: IO[str] | None,
-        err: IO[str] | None,
+        out: IO[str],
+        err: IO[str],
         cwd: Path,
         *,
         session: bool,
     ) -> None:
         self.args, self.returncode = command, None
         self.stdin = self.stdout = self.stderr = None
-        write_fd = os.dup(out.fileno()) if out else self._pipe()
         job = {
             "args": command,
             "environment": dict(environment),
@@ -131,15 +158,9 @@ class _ForkedProcess(subprocess.Popen[str]):
         }
         self._status_socket, status_sender = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with status_sender, Path(os.devnull).open() as devnull:
-            files = [status_sender.fileno(), devnull.fileno(), write_fd, err.fileno() if err else write_fd]
+            files = [status_sender.fileno(), devnull.fileno(), out.fileno(), err.fileno()]
             socket.send_fds(_start_fork_server()[0], [pickle.dumps(job)], files)
-        os.close(write_fd)
         self.pid = int(self._status_socket.recv(20))
-
-    def _pipe(self) -> int:
-        read_fd, write_fd = os.pipe()
-        self.stdout = os.fdopen(read_fd)
-        return write_fd
 
     @override
     def poll(self) -> int | None:
@@ -158,15 +179,6 @@ class _ForkedProcess(subprocess.Popen[str]):
                 raise subprocess.TimeoutExpired(self.args, timeout or 0) from None
             self._status_socket.close()
         return self.returncode
-
-    @override
-    def communicate(self, input: str | None = None, timeout: float | None = None) -> tuple[str, str]:
-        output = ""
-        if self.stdout and not self.stdout.closed:
-            with self.stdout:
-                output = self.stdout.read()
-        self.wait(timeout)
-        return output, ""
 
 
 @functools.cache

@@ -22,6 +22,7 @@ from rescind._core._timings import TIMINGS
 from tests.rescind import toy_workflows
 from tests.rescind.recovery import shelf
 from tests.support.forked import MAX_MESSAGE_BYTES
+from tests.support.sdk_limits import apply_deadlock_limit_after_fork
 
 PRELOADED_MODULES = (starter, worker, toy_workflows, shelf)
 
@@ -86,6 +87,7 @@ def run_job(job: dict[str, Any], streams: list[int]) -> None:
         os.close(stream)
     os.environ.clear()
     os.environ.update(job["environment"])
+    apply_deadlock_limit_after_fork()
     os.chdir(job["cwd"])
     for name, value in job["timings"].items():
         setattr(TIMINGS, name, value)

@@ -33,7 +33,10 @@ SAGAS = int(os.environ.get("RESCIND_CHAOS_SAGAS") or (340 if IS_SOAK else 210))
 FIRST_SEED = int(os.environ.get("RESCIND_SEED") or 1)
 SEEDS = range(FIRST_SEED, FIRST_SEED + (3 if IS_SOAK else 1))
 
-pytestmark = pytest.mark.timeout(SAGAS / ORDERS_PER_SECOND + 3 * STALL_SECONDS)
+pytestmark = [
+    pytest.mark.timeout(SAGAS / ORDERS_PER_SECOND + 3 * STALL_SECONDS),
+    pytest.mark.default_sdk_limits,
+]
 
 
 def print_figures(trial: Trial, evidence: list[Evidence], capsys: pytest.CaptureFixture[str]) -> None:

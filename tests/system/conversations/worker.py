@@ -58,7 +58,6 @@ async def serve(queue: str) -> None:
         activities=[models.ask_model],
         max_cached_workflows=100,
         sticky_queue_schedule_to_start_timeout=timedelta(seconds=5),
-        debug_mode=True,  # on a busy machine, building a framework's schemas can pass for a deadlock
     ):
         code = str(Path(rescind.__file__).parents[1])
         await post("operators", "workers", queue=queue, pid=os.getpid(), code=code, can_defer=CAN_DEFER)

@@ -19,7 +19,7 @@ from rescind.ledger import install
 from tests.compat.released.samples import save_histories, save_ledger
 from tests.rescind.tools.fake_providers import FakeProviders, connect_fake_providers
 from tests.support.application import LEDGER_LOGIN, add_revoked_webhook
-from tests.support.forked import kill_on_exit, read_until
+from tests.support.forked import kill_on_exit, read_until, start
 
 _PROVISION = "provision --pre-approve chat.notify --on ecs --name"
 _TRIP = "trip --flight LH123 --day 2099-01-10 --traveller Ada --hotel Grand --email ada@example.com --trip"
@@ -76,9 +76,7 @@ def record_examples(folder: Path) -> None:
         }
         install(variables["RESCIND_LEDGER_ADMIN_DSN"], workers=[LEDGER_LOGIN])
         command = [sys.executable, "worker.py"]
-        with kill_on_exit(
-            subprocess.Popen(command, env=variables, stdout=subprocess.PIPE, text=True)
-        ) as worker:
+        with kill_on_exit(start(command, variables, cwd=Path.cwd())) as worker:
             read_until(worker, "polls the task queue")
             asyncio.run(_run_examples(variables, folder))
         remember_ports(Path(directory), _FAKE_SERVICES)  # as the next start would

@@ -19,6 +19,7 @@ from tests.compat.released.samples.ferry import Cross
 from tests.compat.released.samples.gallery import PAINT, Exhibit
 from tests.compat.released.samples.pantry import Cook
 from tests.compat.released.samples.workshop import REPRICE, Framing
+from tests.support.sdk_limits import long_deadlock_limit
 
 PLUGIN_OPTIONS: dict[str, dict[str, Any]] = {
     "example": {"tools": CATALOGUE, "strict_sandbox": True},
@@ -69,10 +70,10 @@ async def test_recorded_histories_replay(release: str, session: str) -> None:
     }
     workflows = [classes[name] for name in list_workflow_types(release, session)]
     plugin = RescindPlugin(**PLUGIN_OPTIONS[session], ledger="dbname=never_opened")
-    # debug_mode lifts the 2 s wall-clock limit per task, which a busy machine exceeds.
-    replayer = Replayer(workflows=workflows, plugins=[plugin], debug_mode=True)
-    async with replayer.workflow_replay_iterator(iter_histories()) as replays:
-        results = [(result.history.workflow_id, result.replay_failure) async for result in replays]
+    replayer = Replayer(workflows=workflows, plugins=[plugin])
+    with long_deadlock_limit():  # a replayer does not retry a task
+        async with replayer.workflow_replay_iterator(iter_histories()) as replays:
+            results = [(result.history.workflow_id, result.replay_failure) async for result in replays]
     assert len(results) == len(recorded)
     assert [(workflow_id, failure) for workflow_id, failure in results if failure] == []
 

@@ -1,9 +1,10 @@
 """Installs Temporal's npm packages into the user's cache, and runs the TypeScript worker."""
 
-import subprocess
+import os
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.support.forked import kill_on_exit, read_until, start
 from tests.support.npm import install_cached
 
 SOURCES = sorted(path for path in (Path(__file__).parent / "typescript").iterdir() if path.is_file())
@@ -19,9 +20,6 @@ def build_worker() -> Path:
 @contextmanager
 def run_typescript_worker(address: str, namespace: str):
     command = ["node", build_worker(), address, namespace]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
-        try:
-            assert "ready\n" in process.stdout
-            yield
-        finally:
-            process.kill()
+    with start(command, os.environ, has_input=True) as process, kill_on_exit(process):
+        read_until(process, "ready\n")
+        yield

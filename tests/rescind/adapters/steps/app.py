@@ -16,6 +16,7 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 from rescind import RescindPlugin, Saga, SagaReport
 from rescind.recovery import UndoSagaInput, start_undo
 from tests.rescind.sagas import Handle
+from tests.support.sdk_limits import long_deadlock_limit
 
 Body = Callable[[], Awaitable[Any]]
 BODIES: dict[str, Body] = {}
@@ -131,7 +132,7 @@ class App:
         self.client = await Client.connect(
             self.address, namespace=self.namespace, plugins=plugins, **client_options or {}
         )
-        with ThreadPoolExecutor(100) as threads:
+        with ThreadPoolExecutor(100) as threads, long_deadlock_limit():
             async with Worker(
                 self.client,
                 task_queue=self.queue,
@@ -141,7 +142,6 @@ class App:
                 max_heartbeat_throttle_interval=SECOND / 4,
                 graceful_shutdown_timeout=SECOND,
                 workflow_failure_exception_types=[workflow.NondeterminismError],
-                debug_mode=True,
                 **{"workflows": [RunBody], "activity_executor": threads, **(worker_options or {})},
             ):
                 yield

@@ -26,6 +26,7 @@ from tests.rescind.adapters.steps.app import (
 )
 from tests.rescind.adapters.steps.bank import Bank
 from tests.rescind.sagas import Handle, eventually
+from tests.support.sdk_limits import long_deadlock_limit
 
 pytestmark = pytest.mark.ci
 
@@ -275,6 +276,6 @@ async def test_long_task_keeps_its_timer_for_a_call_that_must_not_wait_in_a_queu
         workflows=[RunBody],
         workflow_runner=UnsandboxedWorkflowRunner(),
         plugins=[RescindPlugin()],
-        debug_mode=True,
     )
-    await replayer.replay_workflow(await handle.fetch_history())
+    with long_deadlock_limit():
+        await replayer.replay_workflow(await handle.fetch_history())

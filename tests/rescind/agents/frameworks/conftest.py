@@ -2,7 +2,7 @@
 
 import functools
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from datetime import timedelta
@@ -27,6 +27,7 @@ from tests.rescind.agents.loop_workflows import MakeByLoop
 from tests.rescind.agents.openai_workflows import MakeByOpenAI
 from tests.rescind.agents.scenarios import ASKED
 from tests.rescind.conftest import NewWorker
+from tests.support.sdk_limits import long_deadlock_limit
 
 
 @dataclass(frozen=True)
@@ -133,7 +134,12 @@ async def worker(
         workflows=agent.workflows,
         activities=agent.activities,
         max_cached_workflows=getattr(request, "param", 100),
-        # Its converter builds large schemas inside workflow tasks, which on a busy machine passes for a deadlock.
-        debug_mode=agent is AGENTS["pydantic-ai"],
     ) as running:
         yield running
+
+
+@pytest.fixture(scope="module", autouse=True)
+def slow_schemas() -> Iterator[None]:
+    """Pydantic AI's converter builds large schemas inside workflow tasks, which on a busy machine takes seconds."""
+    with long_deadlock_limit():
+        yield

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from datetime import timedelta
 from typing import Any
 
 import agents
@@ -186,7 +185,7 @@ class ActInTasks(PydanticAIWorkflow):
 async def worker(agent: Agent, new_worker: NewWorker, world: World) -> Any:
     world.plan |= {"make sold_out": ["refuse"] * 99, "make lost": ["lose_reply"]}
     async with new_worker(
-        workflows=[ActInTasks], activities=agent.activities, max_cached_workflows=100, debug_mode=True
+        workflows=[ActInTasks], activities=agent.activities, max_cached_workflows=100
     ) as running:
         yield running
 
@@ -199,7 +198,6 @@ def start(worker: Any, sagas: Sagas, world: World, request: pytest.FixtureReques
         args=[framework, world.name, has_doubt],
         id=world.name,
         task_queue=worker.task_queue,
-        task_timeout=timedelta(minutes=1),
     )
 
 

@@ -75,7 +75,6 @@ class Deployment(AsyncExitStack):
         self._environment = {
             "TEMPORAL_ADDRESS": client.service_client.config.target_host,
             "TEMPORAL_NAMESPACE": client.namespace,
-            "TEMPORAL_DEBUG": "1",  # a busy machine must not look like a deadlock
             "RESCIND_LEDGER_DSN": dsn,
             "PROVIDER_URL": get_url(provider),
             "ALERT_URL": f"{get_url(provider)}/operators/alerts",

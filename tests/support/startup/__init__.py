@@ -1,0 +1,1 @@
+"""The folder that `sdk_limits.py` puts on the `PYTHONPATH` of a program."""
