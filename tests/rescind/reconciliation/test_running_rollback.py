@@ -8,7 +8,7 @@ from rescind._core.protocol._system_workflows import REFRESH_SIGNAL
 from rescind.reconciliation import Pace, ensure_reconciliation
 from tests.rescind.reconciliation.driver import A, B, ReconciliationDriver
 from tests.rescind.recovery.staged import LONG
-from tests.rescind.sagas import Handle, eventually, until, until_called
+from tests.rescind.sagas import Handle, until, until_called
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import World
 
@@ -52,14 +52,14 @@ async def until_asleep_again(reconciliation: Handle) -> None:
     await until(has_new_timer)
 
 
-async def test_stuck_step_is_alerted_and_retried_during_the_rollback(desk, world) -> None:
+async def test_stuck_step_is_alerted_during_the_rollback_but_retried_after_it(desk, world) -> None:
+    """A retry could overlap the undo of an earlier step that rewrites the same record."""
     world.plan["unmake b"] = ["fail"] * 9999
     handle = await start_slow_rollback(desk, world, ["a", "b"])
-    world.plan["unmake b"] = []
-    await eventually(lambda: "b" not in world.things)
     await until_asleep_again(desk.reconciliation(handle))
-    assert len(await desk.alerts(handle, 1)) == 1
+    assert "unmake b" not in world.log[world.log.index("unmake a") :]
 
+    world.plan["unmake b"] = []
     world.release("unmake a")
 
     assert (await desk.failure(handle)).type == "UndoIncomplete"
