@@ -33,7 +33,7 @@ from rescind._core.ledger._errors import LedgerNotInstalled, LedgerUnavailable
 from rescind._core.ledger._recovery import Claimed, Extent
 from rescind._core.ledger._values import resource_scope
 from rescind._core.protocol._keys import seal_digest
-from rescind._core.protocol._payloads import FailedAttempt, ForwardInput, StepResult, UndoInput
+from rescind._core.protocol._payloads import FailedAttempt, ForwardInput, LateLook, StepResult, UndoInput
 from rescind._core.protocol._states import RecordState, UndoOutcome
 from rescind._core.worker._attempt import AttemptContext, create_read_only_attempt, start_activity_state
 from rescind._core.worker._forward import create_forward_activity
@@ -336,7 +336,7 @@ class StepHarness:
         activity = create_undo_activity(self.tool, self.runtime)
 
         async def attempt(number: int) -> Restoration:
-            params = UndoInput(**self._get_step_address())
+            params = UndoInput(**self._get_step_address(), late_look=LateLook.WAIT)
             result: Restoration = await self._run_as_activity(activity, params, number)
             return result
 

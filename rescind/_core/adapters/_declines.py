@@ -105,8 +105,11 @@ _LOST_COMMIT = re.compile(
 
 _POSTGRES_PACKAGES = ("psycopg", "psycopg2", "asyncpg")
 
-_POOLER_REFUSAL = re.compile(r"query_wait_timeout|no more connections|login has been failing|cannot connect")
-"""PgBouncer uses the same SQLSTATE for a statement that it never passed on."""
+_POOLER_REFUSAL = re.compile(
+    r"query_wait_timeout|no more connections|login has been failing|cannot connect|idle transaction timeout"
+    r"|bind message"
+)
+"""The same SQLSTATE also reports a statement that PgBouncer never passed on, or whose parameters PostgreSQL refused."""
 
 _GRPC_CODE = re.compile(r"(?:StatusCode\.|\(<Status\.|rpc error: code = )(\w+)")
 """How grpcio, Temporal's client, grpclib and a service in Go name a status."""
@@ -190,7 +193,23 @@ def doubts_listing(tool: AnyTool, error: BaseException, *, is_catch_all: bool) -
 
     For example, an SDK raises one class for every status, and the author has listed it for a 422.
     """
-    return (is_catch_all or carries_lost_response(error)) and needs_lookup(tool, error)
+    return (is_catch_all or may_cover_lost_response(tool, error)) and needs_lookup(tool, error)
+
+
+def may_cover_lost_response(tool: AnyTool, error: BaseException) -> bool:
+    """Return whether the error carries a lost response that its author may not have meant to list.
+
+    An author who lists a class that fixes its status, as in `class Offline: status = 502`, has listed that status.
+    """
+    listed = get_step_kind(tool).find_listed_class(error)
+    statuses = _read_own_statuses(error)
+    is_listed_status = bool(statuses) and statuses <= _read_fixed_statuses(listed)
+    return carries_lost_response(error) and not is_listed_status
+
+
+def _read_fixed_statuses(error_class: type | None) -> set[int]:
+    values = (getattr(error_class, name, None) for name in _STATUS_ATTRIBUTES)
+    return {value for value in values if isinstance(value, int)}
 
 
 def carries_lost_response(error: BaseException) -> bool:

@@ -105,6 +105,23 @@ begin
     return exists (select from effect as e where saga = this.id and stage = 'active' and stage_of(e) = 'active');
 end $$;
 
+-- Whether the step's compensation has returned, and its undo only waits to see whether the effect appears late. That
+-- lookup needs no lock. If the compensation is to be called again, the fact `undo` is removed first.
+create or replace function awaits_last_look(e effect) returns boolean language sql immutable as $$
+    select (e.state = 'undoing' and e.facts ?& '{compensated_turn,undo}') is true
+$$;
+
+-- Like `has_active_effects`, but without the steps of a rollback that only await their last look.
+create or replace function needs_locks(this saga) returns boolean language plpgsql stable as $$
+begin
+    if this.state <> 'unwinding' then
+        return has_active_effects(this);
+    end if;
+    return exists (
+        select from effect as e
+        where saga = this.id and stage = 'active' and stage_of(e) = 'active' and not awaits_last_look(e));
+end $$;
+
 -- Holders and the queue -----------------------------------------------------------------------------------------------
 
 -- Whether the saga holds the path or one of its ancestors.
@@ -343,7 +360,7 @@ begin
       and (request = become.key or this.state = 'closed' or (this.state <> 'open' and request <> 'undo'));
     if this.state in ('open', 'sealed') then
         return '{}';
-    elsif not exists (select from resource_lock where saga = this.id) or has_active_effects(this) or keeps_locks(this) then
+    elsif not exists (select from resource_lock where saga = this.id) or needs_locks(this) or keeps_locks(this) then
         return '{}';
     end if;
     -- `kept` has the paths that still protect an effect: an unresolved one quarantines its paths, and one with an

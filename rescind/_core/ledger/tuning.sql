@@ -9,7 +9,7 @@ begin
         select oid from pg_proc
         where pronamespace = 'rescind'::regnamespace and proname in (
             'acquire', 'earlier_outcomes', 'find_conflict', 'find_holder', 'find_restorer', 'find_resource_blocker',
-            'register_waiter', 'mark_waiters_due', 'has_due_waiters', 'take_waiters', 'list_sweep_notes',
+            'needs_locks', 'register_waiter', 'mark_waiters_due', 'has_due_waiters', 'take_waiters', 'list_sweep_notes',
             'index_resources', 'locks_to_retake', 'grant_locks', 'poll_request', 'queue_undo',
             'has_predecessor_in_doubt', 'has_lost_shared_effect', 'update_locks', 'index_saga', 'find_sagas',
             'describe_sagas', 'find_undone_effect', 'list_equal_calls', 'is_baseline_stale', 'is_dependent_undoing',

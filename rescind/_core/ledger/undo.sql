@@ -219,7 +219,7 @@ begin
     else
         become.fenced := true;
         if this.min_version is not null or used_paths(was) is not null then
-            needed_locks := locks_to_retake(saga_id, was);
+            needed_locks := case when not awaits_last_look(was) then locks_to_retake(saga_id, was) end;
             answer := queue_undo(saga_id, needed_locks, used_paths(was));
         end if;
         if was.facts -> 'undo' is null then  -- once the compensation has returned, it is too late to spare anything

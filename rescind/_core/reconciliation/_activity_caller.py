@@ -27,6 +27,7 @@ from rescind._core.protocol._operator_input import format_decision_summary
 from rescind._core.protocol._payloads import (
     ActivitySpec,
     InputT,
+    LateLook,
     ResultT,
     SagaRef,
     SettleInput,
@@ -162,6 +163,7 @@ class ActivityCaller:
             last_try=step.undo_try + attempts,
             look_first=step.how is UnresolvedReason.FAILED,
             whole=False,  # this undoes no other step, so an open saga must stay open
+            late_look=LateLook.WAIT,
         )
         activity_id = self._next_activity_id(f"{step.step}/undo")
         summary = reversal.format_label(step.summary)

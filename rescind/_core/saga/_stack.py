@@ -15,15 +15,16 @@ from typing import TYPE_CHECKING
 
 from temporalio import workflow
 from temporalio.common import RetryPolicy
-from temporalio.exceptions import ActivityError
+from temporalio.exceptions import ActivityError, ApplicationError
 
-from rescind._core.contract._errors import get_cause_message, get_failure_type, raise_if_taken_over
+from rescind._core.contract._errors import get_cause_message, raise_if_taken_over
 from rescind._core.contract._models import Restoration
 from rescind._core.protocol._payloads import EFFECT_REMAINS_FAILURE_TYPE, LateLook, UndoInput
 from rescind._core.protocol._report import Record, sort_newest_first
 from rescind._core.protocol._states import CLEARED_STATES, RecordState
 from rescind._core.saga import _scheduling, _step
 from rescind._core.saga._concurrency import wait_shielded
+from rescind._core.saga._patches import Patch
 from rescind._core.saga._state import SagaContext
 
 if TYPE_CHECKING:
@@ -89,8 +90,10 @@ async def undo_step(
         whole: False if only some of the saga's steps are undone, as after a savepoint.
         allow_local: Whether the compensation may run as a local activity.
         late_look: What to do if the undo only waits to see whether its effect appears late. With `POSTPONE`, the
-            caller must call `verify_postponed_steps` afterwards.
+            caller must call `verify_postponed_steps` afterwards. A partial rollback does not wait.
     """
+    if not whole:  # the wait would hold up the saga's fallback, or the undo of the steps outside a savepoint
+        late_look = LateLook.SKIP
 
     async def settle_and_compensate() -> None:
         if record.state is RecordState.INTENDED:  # the step may or may not have taken effect
@@ -106,11 +109,19 @@ async def undo_step(
         await _step.run_on_step_queue(context, record, settle_and_compensate)
     except ActivityError as error:  # the retries are exhausted, or another attempt could not succeed
         raise_if_taken_over(error)
-        if late_look is LateLook.POSTPONE and get_failure_type(error) == EFFECT_REMAINS_FAILURE_TYPE:
+        if _is_postponement(error) and Patch.POSTPONE_LAST_LOOK.is_active():
             return  # `verify_postponed_steps` finishes this undo
         state = RecordState.IN_DOUBT if record.state is RecordState.INTENDED else RecordState.STUCK
         context.set_state(record, state, error=get_cause_message(error))
     _step.log_undo_result(record)
+
+
+def _is_postponement(error: ActivityError) -> bool:
+    """Return whether the undo chose to end. A retryable `EffectRemains` gets here if the run is about to time out."""
+    cause = error.cause
+    if not isinstance(cause, ApplicationError):
+        return False
+    return cause.type == EFFECT_REMAINS_FAILURE_TYPE and cause.non_retryable
 
 
 async def _run_compensation(

@@ -595,7 +595,9 @@ class Compensation:
 
         Before that, the call's first request may have cancelled a booking that the lookup did not show yet.
         """
-        lag = _late_requests.compute_lag(self._tool, self._stored.returned_at)
+        # Release 0.9.0 did not record the call's return, which came before this undo was scheduled.
+        returned_by = self._stored.returned_at or activity.info().scheduled_time
+        lag = _late_requests.compute_lag(self._tool, returned_by)
         may_be_hidden = lag > 0 or facts.attempt.may_land
         return facts.lookup.is_gone and not (facts.lookup_can_see_effect or may_be_hidden)
 
@@ -676,8 +678,8 @@ class Compensation:
             message = f"the undo is not confirmed yet, because {_late_requests.describe_wait(seconds)}"
             raise EffectRemains(message, timedelta(seconds=seconds))
 
-        # A last look holds up neither a saga that takes the same name nor the earlier steps. But an operator may be
-        # undoing a pivot, for which those steps must wait.
+        # A last look holds up neither a saga that takes the same name or lock, nor the earlier steps. But an operator
+        # may be undoing a pivot, for which those steps must wait.
         await self._calls.record_fact("compensated_turn", value=True)
         is_postponed = self._calls.params.late_look is LateLook.POSTPONE and not self._calls.is_requested
         message = f"the undo is not confirmed yet, because {_late_requests.describe_lag(seconds)}"

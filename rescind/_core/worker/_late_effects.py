@@ -19,7 +19,7 @@ from rescind._core.contract._models import Applied, Receipt
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._errors import LedgerUnavailable
 from rescind._core.protocol._evidence import Finding
-from rescind._core.protocol._payloads import StepFacts, UndoInput
+from rescind._core.protocol._payloads import LateLook, StepFacts, UndoInput
 from rescind._core.protocol._undo_facts import UndoFacts
 from rescind._core.worker._late_requests import compute_lag
 from rescind._core.worker._lookup import Sighting
@@ -35,7 +35,7 @@ def compute_last_look_wait(tool: AnyTool, params: UndoInput, stored: StepFacts) 
     """Return the seconds from this attempt's start until the last look. Zero or less means that it need not wait."""
     returned = stored.undo
     is_explicit = params.arguments is not None
-    if returned is None or is_explicit:
+    if returned is None or is_explicit or params.late_look is LateLook.SKIP:
         return 0
     if returned.was_seen or returned.was_blind:
         return 0  # the effect has already shown, or the lookup may never show it

@@ -12,7 +12,12 @@ from datetime import timedelta
 from temporalio.exceptions import ApplicationError
 
 from rescind._core._timings import TIMINGS
-from rescind._core.adapters._declines import carries_lost_response, doubts_listing, is_denial, is_inconclusive
+from rescind._core.adapters._declines import (
+    doubts_listing,
+    is_denial,
+    is_inconclusive,
+    may_cover_lost_response,
+)
 from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.contract._errors import truncate_and_escape
 from rescind._core.contract._models import Applied
@@ -202,7 +207,7 @@ def _is_listed_outage(tool: AnyTool, error: Exception) -> bool:
 
 def proves_no_effect(tool: AnyTool, error: Exception) -> bool:
     """Return whether the error proves that its request had no effect, unlike a 504, or a 500 in a catch-all."""
-    is_doubtful = _is_listed_outage(tool, error) or carries_lost_response(error)
+    is_doubtful = _is_listed_outage(tool, error) or may_cover_lost_response(tool, error)
     return classify_error(error, tool.proves).nothing_happened and not is_doubtful
 
 

@@ -36,6 +36,9 @@ def fail(cause, *details, state=RetryState.NON_RETRYABLE_FAILURE):
     return error
 
 
+POSTPONED = ApplicationError("not confirmed yet", type="EffectRemains", non_retryable=True)
+
+
 def make_call(*args, **options):
     """Return what an interceptor receives for this activity call."""
     replies = Replies(None)
@@ -115,7 +118,7 @@ async def test_wait_for_a_late_effect_follows_the_earlier_steps(in_workflow, las
         earlier = make_record("applied")
         later = make_record("applied")
         later.step, later.seq = "later#1", (9,)
-        replies = Replies(fail("EffectRemains"), UNDONE, last_answer)
+        replies = Replies(fail(POSTPONED), UNDONE, last_answer)
         await replies.run(undo_in_reverse(make_context(earlier, later), [earlier, later], whole=True))
         calls = [(call.args[0].step, call.args[0].late_look) for call in replies.calls]
         assert calls == [
@@ -124,6 +127,26 @@ async def test_wait_for_a_late_effect_follows_the_earlier_steps(in_workflow, las
             ("later#1", "after_earlier_steps"),
         ]
         assert (earlier.state, later.state) == ("undone", state)
+
+    await in_workflow(check)
+
+
+async def test_wait_that_would_outlast_the_run_is_no_postponement(in_workflow):
+    """Temporal ends the retries of such a wait. Histories of 0.9.0 have that failure, and no second activity."""
+
+    async def check():
+        record, replies = make_record("applied"), Replies(fail("EffectRemains", state=RetryState.TIMEOUT))
+        await replies.run(undo_in_reverse(make_context(record), [record], whole=True))
+        assert (record.state, len(replies.calls)) == ("stuck", 1)
+
+    await in_workflow(check)
+
+
+async def test_partial_rollback_does_not_wait_for_a_late_effect(in_workflow):
+    async def check():
+        record, replies = make_record("applied"), Replies(UNDONE)
+        await replies.run(undo_in_reverse(make_context(record), [record], whole=False))
+        assert [call.args[0].late_look for call in replies.calls] == ["skip"]
 
     await in_workflow(check)
 

@@ -77,6 +77,12 @@ class TrackerError(Exception):
         self.status = status
 
 
+class IssuerOffline(TrackerError):
+    """An error whose class fixes its status."""
+
+    status = 502
+
+
 class RpcError(Exception):
     """Stands in for grpcio's, and has its wording."""
 
@@ -111,6 +117,7 @@ ERRORS = {
         for status in (303, 401, 402, 403, 408, 409, 410, 429, 500, 502, 503, 504, 524)
     },
     **{f"sdk_{status}": functools.partial(TrackerError, status) for status in (409, 422, 500, 502, 503, 504)},
+    "issuer_offline": lambda: IssuerOffline(502),
     "renamed_502": lambda: _wrap(TrackerError(502), "TrackerError"),
     "grpc_deadline": lambda: RpcError("DEADLINE_EXCEEDED"),
     "grpc_unknown": lambda: RpcError("UNKNOWN"),
@@ -118,6 +125,8 @@ ERRORS = {
     "wrapped_unknown": lambda: _wrap(RpcError("UNKNOWN")),
     "lost_commit": lambda: _wrap(psycopg.errors.ProtocolViolation("server conn crashed?")),
     "pool_full": lambda: _wrap(psycopg.errors.ProtocolViolation("query_wait_timeout")),
+    "idle_transaction": lambda: _wrap(psycopg.errors.ProtocolViolation("idle transaction timeout")),
+    "wrong_parameters": lambda: _wrap(psycopg.errors.ProtocolViolation("bind message supplies 1 parameters")),
     "read_timeout": lambda: httpx.ReadTimeout(""),
     "unsent": lambda: httpx.ConnectTimeout(""),
     "model_404": lambda: _tell_model(_build_http_error(404)),
@@ -311,6 +320,7 @@ SHORTHANDS = {
     "rejects_name": {"rejected": ["HTTPError", "ModelRetry"]},
     "rejects_all": {"rejected": [Exception, "PermissionError"]},
     "refuses_http": {"refused": [httpx.HTTPError]},
+    "rejects_offline": {"rejected": [IssuerOffline]},
     "rejects_sdk": {"rejected": [TrackerError, RpcError]},
     "refuses_sdk": {"refused": ["TrackerError"]},
     "http": {"classify_error": http.proves},

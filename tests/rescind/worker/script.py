@@ -26,6 +26,7 @@ from typing import Any
 
 from temporalio.activity import ActivityCancellationDetails
 from temporalio.api.common.v1 import Payload
+from temporalio.api.history.v1 import HistoryEvent
 from temporalio.client import Client
 from temporalio.common import RetryPolicy
 from temporalio.contrib.pydantic import pydantic_data_converter
@@ -211,6 +212,29 @@ class WorkerScript(Script):
         update = "update effect set facts = facts - 'has_key', before = %s where key = %s"
         self.connection.execute(update, [before, self._get_address().key])
 
+    async def forget_return_time(self) -> None:
+        """Leave out the time of the call's return, which 0.9.0 did not record."""
+        self.has_altered_rows = True
+        update = "update effect set facts = facts - 'returned_at' where key = %s"
+        self.connection.execute(update, [self._get_address().key])
+
+    async def start_timer(self, hours: float) -> None:
+        """Give the workflow a history that has only this timer."""
+        attributes = {"start_to_fire_timeout": timedelta(hours=hours)}
+        now = datetime.fromtimestamp(self.clock.seconds, UTC)
+        get_handle = self.client.get_workflow_handle
+
+        async def fetch_events():
+            yield HistoryEvent(event_id=1, event_time=now, timer_started_event_attributes=attributes)
+
+        def get_handle_with_timer(*arguments, **options):
+            handle = get_handle(*arguments, **options)
+            handle.fetch_history_events = fetch_events
+            return handle
+
+        self.client = copy.copy(self.client)
+        self.client.get_workflow_handle = get_handle_with_timer
+
     async def lose_before_image(self) -> None:
         await self._call("remember", LOST_BEFORE_IMAGE)
 
@@ -257,7 +281,9 @@ class WorkerScript(Script):
         if run_ends_in:
             fields["run_ends_at"] = datetime.fromtimestamp(self.clock.seconds + run_ends_in * HOUR, UTC)
         function = create_undo_activity(self.declared, self.runtime)
-        return await self._start(function, self._build_input(UndoInput, fields), calls)
+        return await self._start(
+            function, self._build_input(UndoInput, {"late_look": "wait"} | fields), calls
+        )
 
     async def preview(self, *calls: str) -> Any:
         """Complete the dry run of an applied step's undo, starting from the conflict that the ledger shows."""

@@ -60,7 +60,14 @@ def collect(*, declared=None, sighting=NO_SIGHTING, origin=(), params=(), calls=
     admission = replace(
         UndoGo(1, {"order": "7"}, None, {"value": "p1"}, (), step.name, 1), origin=origin, **row
     )
-    params = UndoInput(saga="order/run", epoch=0, step="pay#1", seq=(1,), tool=step.name, **dict(params))
+    params = UndoInput(
+        saga="order/run",
+        epoch=0,
+        step="pay#1",
+        seq=(1,),
+        tool=step.name,
+        **{"late_look": "wait"} | dict(params),
+    )
     attempt = UndoCalls(step, None, params, 0)
     vars(attempt).update(calls, now=lambda: NOW)
     compensation = Compensation(attempt, admission, read_receipt(step, to_stored_step(params.key, admission)))

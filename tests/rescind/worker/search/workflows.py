@@ -4,7 +4,7 @@ This module imitates `saga/_step.py`, `saga/_stack.py`, and `_reconciler.py` and
 `reconciliation/`. Change it with them.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
@@ -85,6 +85,11 @@ class _Client:
     async def describe(self, **_: Any) -> Any:
         return SimpleNamespace(raw_description=SimpleNamespace(pending_activities=[]))
 
+    async def fetch_history_events(self) -> AsyncIterator[Any]:
+        """The workflow has no timer and no timeout."""
+        for event in ():
+            yield event
+
 
 class Worker:
     """The activities of one tool."""
@@ -156,7 +161,7 @@ class Workflows:
             await self._run_once(self._restore_ledger, payment)
         self._epoch, state = await self._run_once(self._begin_rollback, is_manual)
         if state == "applied":
-            await self._run_activity(self._worker.undo, self._build_input(UndoInput))
+            await self._run_activity(self._worker.undo, self._build_input(UndoInput, late_look="wait"))
         step = await self._run_once(self._find_listed_step)
         self._ask("close_workflow", "incomplete" if step and not step.is_unrepeated else "undone")
         while step and await self._follow_operator(step):
@@ -252,6 +257,7 @@ class Workflows:
         params = self._build_input(
             UndoInput,
             whole=False,
+            late_look="wait",
             last_try=step.undo_try + (1 if command == "wait" else step.tries),
             look_first=step.how == "failed" and command != "confirm",
         )

@@ -1,0 +1,49 @@
+"""Finds the deadlines of an activity's workflow, so that an optional wait does not outlast them."""
+
+import asyncio
+from collections.abc import AsyncIterable
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+
+from temporalio import activity
+from temporalio.api.history.v1 import HistoryEvent
+from temporalio.service import RPCError
+
+from rescind._core._timings import TIMINGS
+from rescind._core.worker._attempt import get_client
+
+
+async def has_deadline_within(seconds: float) -> bool:
+    """Return whether the workflow times out, or one of its timers fires, so soon after this attempt's start.
+
+    A timer may be an `asyncio.timeout` around the step, which the history does not tell from a sleep in another task.
+    The answer is False if the history cannot be read in time, because the next attempt asks again.
+    """
+    info = activity.info()
+    handle = get_client().get_workflow_handle(info.workflow_id or "", run_id=info.workflow_run_id)
+    deadline = None
+    with suppress(RPCError, TimeoutError):
+        async with asyncio.timeout(TIMINGS.workflow_describe_timeout.total_seconds()):
+            deadline = await find_next_deadline(handle.fetch_history_events())
+    return deadline is not None and deadline < info.started_time + timedelta(seconds=seconds)
+
+
+async def find_next_deadline(events: AsyncIterable[HistoryEvent]) -> datetime | None:
+    """Return the earliest end of the run's timeout and of its pending timers, or None if it has none."""
+    ends_by_event = dict[int, datetime]()
+    async for event in events:
+        time = event.event_time.ToDatetime(UTC)
+        if event.HasField("workflow_execution_started_event_attributes"):
+            started = event.workflow_execution_started_event_attributes
+            # The server limits the run's timeout to the execution's, and starts it after any backoff.
+            if timeout := started.workflow_run_timeout.ToTimedelta():
+                backoff = started.first_workflow_task_backoff.ToTimedelta()
+                ends_by_event[event.event_id] = time + backoff + timeout
+        elif event.HasField("timer_started_event_attributes"):
+            duration = event.timer_started_event_attributes.start_to_fire_timeout.ToTimedelta()
+            ends_by_event[event.event_id] = time + duration
+        elif event.HasField("timer_fired_event_attributes"):
+            del ends_by_event[event.timer_fired_event_attributes.started_event_id]
+        elif event.HasField("timer_canceled_event_attributes"):
+            del ends_by_event[event.timer_canceled_event_attributes.started_event_id]
+    return min(ends_by_event.values(), default=None)
