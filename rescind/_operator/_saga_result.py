@@ -62,7 +62,7 @@ class FinishedSaga:
     """The report that a command prints at its end, its exit code, and a warning to print above the report.
 
     If the workflow opened no saga, `has_saga` is False. The report then says how the workflow ended, and which calls
-    a failure left in place. It has only the steps of a child workflow's saga.
+    a failure left in place. If a child workflow's saga has steps, the report is that saga's instead.
     """
 
     report: SagaReport
@@ -144,7 +144,7 @@ async def _add_plain_calls(
     if not calls:
         return finished
     report = report.model_copy(update={"beside": [*dict.fromkeys((*report.beside, *calls))]})
-    if report.steps and report.status is not SagaStatus.UNDONE:  # a child's saga has effects of its own
+    if report.steps:  # a child's saga keeps its outcome, as any saga does beside an undeclared call
         return replace(finished, report=report)
     report = with_outcome(
         report, Outcome.INCOMPLETE, status=SagaStatus.NOT_CLEAN, note=format_plain_calls(calls)

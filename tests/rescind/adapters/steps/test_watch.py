@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Any
 
 import pytest
@@ -84,11 +84,6 @@ async def run_child(body: Body) -> None:
         await workflow.execute_child_workflow(RunBody.run, id=name)
 
 
-async def charge_beside_undone_child() -> None:
-    await charge()
-    await run_child(in_saga(charge, fail=True))
-
-
 def then_fail(body: Body) -> Body:
     async def run() -> None:
         await body()
@@ -104,7 +99,6 @@ def then_fail(body: Body) -> Body:
         (charge_locally, "charge"),
         (charge_in_earlier_run, "charge"),
         (lambda: run_child(charge), "RunBody"),
-        (charge_beside_undone_child, "charge"),
     ],
 )
 async def test_failed_workflow_without_saga_is_not_undone(
@@ -113,6 +107,25 @@ async def test_failed_workflow_without_saga_is_not_undone(
     async with app.serve(*bank.activities, cache=10):
         await assert_calls_remain(await app.start(then_fail(body)), [call])
     assert len(bank.payments) == 1
+
+
+@pytest.mark.parametrize("is_handled", [False, True])
+async def test_undone_child_saga_keeps_its_outcome_and_lists_the_calls_of_its_parent(
+    app: App, bank: Bank, *, is_handled: bool
+) -> None:
+    async def parent() -> None:
+        await charge()
+        BODIES[name := f"{workflow.info().workflow_id}-child"] = in_saga(charge, fail=True)
+        with suppress(ChildWorkflowError) if is_handled else nullcontext():
+            await workflow.execute_child_workflow(RunBody.run, id=name)
+
+    async with app.serve(*bank.activities, cache=10):
+        handle = await app.start(then_fail(parent))
+        code, report = await watch(handle.id)
+        text = (await invoke_async(rescind, "watch", handle.id)).out
+    assert (code, report.outcome, report.beside) == (1, Outcome.UNDONE, ["charge"])
+    assert not report.is_fully_undone
+    assert "Undeclared calls (not undone):\n  charge" in text
 
 
 @pytest.mark.parametrize("end", ["cancel", "terminate"])
