@@ -44,7 +44,7 @@ from rescind._core.worker._admission import admit_attempt
 from rescind._core.worker._application_calls import FIND_WRAPPER_ATTRIBUTE, WrapperInterceptor
 from rescind._core.worker._attempt import HeartbeatRelay, get_activity_state, start_activity_state
 from rescind._core.worker._backoff import correct_backoff
-from rescind._core.worker._failures import contract_broken_error
+from rescind._core.worker._direct_calls import build_direct_call_error
 from rescind._core.worker._last_error import keep_last_error
 from rescind._core.worker._ledger import AttemptMemory
 from rescind._core.worker._origin import OriginHeaders, get_original_identity
@@ -112,7 +112,7 @@ class _OuterInbound(WrapperInterceptor):
     async def intercept(self, call: ExecuteActivityInput) -> Any:
         params = call.args[0] if call.args else None
         if _is_direct_tool_call(call.fn, params):
-            raise _direct_call_error(activity.info())
+            raise await build_direct_call_error(params)
         current_ticket.set(Ticket())
         is_ours = isinstance(params, StepRef) or activity.info().activity_type.startswith("rescind.")
         with (
@@ -152,20 +152,6 @@ def _is_direct_tool_call(function: object, params: object) -> bool:
         return not params.saga
     # The SDK ignores the parameter's type for None, for bytes, and for any number of arguments but one.
     return hasattr(function, TOOL_WRAPPER_ATTRIBUTE) and not is_saga_payload(params)
-
-
-def _direct_call_error(info: activity.Info) -> ApplicationError:
-    """Return an error that is non-retryable on the first attempt, and retryable on a later one.
-
-    During a deploy, an older worker may still have a plain activity of this name. Its attempt may have taken effect,
-    and only that worker can finish the call.
-    """
-    advice = "Call tools with `saga.step(...)`, not execute_activity. Outside a saga, use a regular activity"
-    if info.attempt == 1:
-        message = f"{info.activity_type} belongs to a tool and was not run. {advice}"
-        return contract_broken_error(message, state=None)
-    message = f"{info.activity_type} belongs to a tool on this worker, so this attempt was not run. {advice}"
-    return ApplicationError(message)
 
 
 class InnerInterceptor(Interceptor):

@@ -1,13 +1,14 @@
 """A tool's activity that a workflow calls directly, instead of with `saga.step`."""
 
 import asyncio
+from contextlib import AsyncExitStack
 from datetime import timedelta
 from functools import partial
 from typing import Any
 
 import pytest
 from temporalio import activity, workflow
-from temporalio.client import Client
+from temporalio.client import Client, WorkflowFailureError
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError, ApplicationError
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
@@ -156,3 +157,76 @@ async def test_call_that_an_older_worker_began_is_left_for_that_worker(
     is_provider_up = True
     async with older(workflows=[CallPlainActivity], workflow_runner=UnsandboxedWorkflowRunner()):
         assert await handle.result() == "a"
+
+
+@workflow.defn
+class CallWithRetries:
+    """Calls `make_thing` with unlimited attempts."""
+
+    @workflow.run
+    async def run(self, argument: Any, interval: float) -> str:
+        retries = RetryPolicy(initial_interval=timedelta(seconds=interval), backoff_coefficient=1)
+        timeout = timedelta(seconds=60)
+        return await workflow.execute_activity(
+            "make_thing", argument, start_to_close_timeout=timeout, retry_policy=retries
+        )
+
+
+async def test_first_attempt_on_a_newer_worker_is_left_for_an_older_one(
+    sagas: Sagas, new_worker: NewWorker
+) -> None:
+    @activity.defn(name="make_thing")
+    async def make_plainly(name: str) -> str:
+        return name
+
+    async def is_refused() -> bool:
+        described = await handle.describe()
+        pending = described.raw_description.pending_activities
+        return bool(described.close_time) or any("saga.step" in str(each.last_failure) for each in pending)
+
+    async with new_worker(workflows=[CallWithRetries], activities=[own_activity]):
+        handle = await sagas.client.start_workflow(
+            CallWithRetries.run, args=["a", 2], id=sagas.task_queue, task_queue=sagas.task_queue
+        )
+        await until(is_refused)
+    client = await Client.connect(
+        sagas.client.service_client.config.target_host, namespace=sagas.client.namespace
+    )
+    async with Worker(
+        client,
+        task_queue=sagas.task_queue,
+        workflows=[CallWithRetries],
+        activities=[make_plainly],
+        workflow_runner=UnsandboxedWorkflowRunner(),
+    ):
+        assert await handle.result() == "a"
+
+
+@pytest.mark.parametrize(
+    ("argument", "interval", "workers", "attempts"),
+    [("a", 0.01, 1, 5), ("a", 0.01, 2, 10), ({"request": {}, "key": "k", "undo_key": "u"}, 3600, 1, 1)],
+)
+async def test_direct_call_that_no_worker_runs_ends_with_the_advice(
+    sagas: Sagas, argument: Any, interval: float, workers: int, attempts: int
+) -> None:
+    async with AsyncExitStack() as stack:
+        for number in range(workers):
+            client = await Client.connect(
+                sagas.client.service_client.config.target_host,
+                namespace=sagas.client.namespace,
+                identity=f"worker-{number}",
+                plugins=sagas.client.config()["plugins"],
+            )
+            worker = Worker(
+                client, task_queue=sagas.task_queue, workflows=[CallWithRetries], activities=[own_activity]
+            )
+            await stack.enter_async_context(worker)
+        handle = await sagas.client.start_workflow(
+            CallWithRetries.run, args=[argument, interval], id=sagas.task_queue, task_queue=sagas.task_queue
+        )
+        with pytest.raises(WorkflowFailureError) as failed:
+            await handle.result()
+    failure = failed.value.cause.cause
+    assert (failure.type, "saga.step" in failure.message) == ("ContractBroken", True)
+    events = (await handle.fetch_history()).events
+    assert max(event.activity_task_started_event_attributes.attempt for event in events) == attempts
