@@ -60,9 +60,12 @@ def patch_ecs() -> None:
 
 
 def _validate_network(service: Service, network: dict[str, Any]) -> Any:
-    """Accept `SUBNET` in every region. The IDs of moto's own subnets depend on the region and on its version."""
+    """Accept `SUBNET` in every region, and any security group with it, as for a request that has no subnets.
+
+    The IDs of moto's own subnets depend on the region and on its version.
+    """
     vpc = network["awsvpcConfiguration"]
-    if vpc["subnets"] == [SUBNET] and not vpc.get("securityGroups"):
+    if vpc["subnets"] == [SUBNET]:
         return {"awsvpcConfiguration": {"securityGroups": [], "assignPublicIp": "DISABLED"} | vpc}
     return _MOTO_VALIDATE_NETWORK(service, network)
 

@@ -109,6 +109,11 @@ async def test_own_security_groups_join_the_default_subnets(service: str) -> Non
     assert read_service(service) == (subnets, groups, ROLE)
 
 
+async def test_fake_ecs_accepts_any_security_group_without_subnets(service: str) -> None:
+    await AttemptRunner().run(deploy_service, build_call(service, security_groups=["sg-own"]))
+    assert read_service(service) == ([SUBNET], ["sg-own"], None)
+
+
 async def test_existing_service_gets_no_defaults(service: str) -> None:
     await AttemptRunner().run(deploy_service, build_call(service))
     configure_worker()
