@@ -19,9 +19,11 @@ from typing import NoReturn
 from rich.console import Console
 from rich.text import Text
 
+from command_line._import_settings import build_import_settings
 from command_line._worker_flags import WorkerFlags, check_settings, parse_flags
 from embedded import AlreadyRunningError, Description, Stack, StandInError, running
 from embedded._ignored_settings import list_ignored_settings_notes
+from embedded.environment import SUBNET, addresses
 from embedded.found import use, use_running
 from rescind.cli import ExitCode, Stopped, profile, run
 from rescind.ledger import install
@@ -31,6 +33,7 @@ OWN_SERVERS = ExitStack()
 """Stops the servers that this process started."""
 
 _SERVER_VARIABLES = ("TEMPORAL_ADDRESS", "TEMPORAL_PROFILE", "TEMPORAL_CONFIG_FILE")
+_COMPOSE_ECS_ENDPOINT = "http://ecs:5000"
 _ADVICE = "Create it inside a function, or use `make up`."
 _EARLY_CLIENT_WARNING = (
     "WARNING: a module created a boto3 client when it was imported, before the local services were set up. "
@@ -48,6 +51,7 @@ class _Prepared:
 
     Attributes:
         blank_profile: The empty Temporal configuration file of those services.
+        import_settings: The variables that are set only while the modules are imported.
     """
 
     flags: WorkerFlags
@@ -55,6 +59,7 @@ class _Prepared:
     blank_profile: str
     shell: Mapping[str, str]
     working_directory: Path
+    import_settings: Mapping[str, str]
 
     def let_modules_choose_server(self) -> None:
         """Give the variables that name a server the shell's values, since `load_dotenv()` sets only missing ones."""
@@ -115,7 +120,10 @@ def prepare_local_services() -> None:
         run(_stop_servers_and_raise(error))
     if services is None:
         return
-    prepared = _Prepared(flags, services, os.environ["TEMPORAL_CONFIG_FILE"], shell, Path.cwd())
+    import_settings = build_import_settings(shell, os.environ)
+    os.environ.update(import_settings)
+    blank_profile = os.environ["TEMPORAL_CONFIG_FILE"]
+    prepared = _Prepared(flags, services, blank_profile, shell, Path.cwd(), import_settings)
     _prepared.append(prepared)
     if not flags.embedded:
         prepared.let_modules_choose_server()
@@ -146,10 +154,25 @@ def use_local_services(flags: WorkerFlags) -> Description | None:
         return _switch_to_local_services(flags)
     prepared = _prepared.pop()
     prepared.restart_if_overruled(flags)
-    after_imports = dict(os.environ)  # a module may have added accounts, such as with `load_dotenv()`
+    # A module may have added accounts, such as with `load_dotenv()`.
+    after_imports = dict(os.environ.items() - prepared.import_settings.items())
     use(prepared.services)
     print_notes(_list_settings_notes(after_imports))
     return prepared.services
+
+
+def ignore_fake_subnet(directory: Path) -> None:
+    """Unset the fake ECS's subnet if the worker uses another ECS, which would reject it.
+
+    Compose and `python -m embedded address` set it along with the endpoint, and a user may replace only the endpoint.
+    """
+    if os.environ.get("RESCIND_ECS_SUBNETS") != SUBNET:
+        return
+    fake_endpoints = [_COMPOSE_ECS_ENDPOINT]
+    if services := running(directory):
+        fake_endpoints.append(addresses(services)["RESCIND_ECS_ENDPOINT"])
+    if os.environ.get("RESCIND_ECS_ENDPOINT") not in fake_endpoints:
+        del os.environ["RESCIND_ECS_SUBNETS"]
 
 
 def print_notes(notes: Iterable[str]) -> None:

@@ -11,7 +11,7 @@ from rich.text import Text
 from temporalio.worker import Worker
 
 from activities.settings import ignore_personal_accounts
-from command_line._local_services import OWN_SERVERS, print_notes, use_local_services
+from command_line._local_services import OWN_SERVERS, ignore_fake_subnet, print_notes, use_local_services
 from command_line._old_names import add_worker_names
 from command_line._worker_flags import WorkerFlags, add_command, check_settings, read_sweep_config
 from command_line.connection import format_address
@@ -64,6 +64,7 @@ def add_worker_command(app: typer.Typer, main: WorkerMain) -> Callable[..., None
             services = use_local_services(flags)
             if not services:
                 print_notes(_list_provider_notes())
+                ignore_fake_subnet(flags.directory)
             ignore_personal_accounts()
             options = WorkerOptions(
                 flags.task_queue, _read_ledger_dsn(), read_sweep_config(), flags.quick_steps, services
