@@ -1,12 +1,17 @@
 """Tells a replan's repeat that is meant from one that is a slip.
 
 A model often returns the whole plan again. Told only that an ID is taken, it renames the step and books twice. But
-equal calls can also be new work, as when maintenance mode is turned on a second time. So the model is asked.
+equal calls can also be new work, as when maintenance mode is turned on a second time. So a person decides.
 
 A new step is a repeat if it has the same tool and arguments as a finished write, and the original plan did not have
-that repeat too. Rescind tells the model to keep the step only if the work must happen again. If the model keeps it, the
-repeat is accepted, and the approval request points it out. An answer that repeats every finished write is refused even
-if the model insists, because it is usually the whole plan again.
+that repeat too. If a person reviews the replan, Rescind tells the model to keep the step only if the work must happen
+again. If the model keeps it, the repeat is accepted, and the approval request points it out. An answer that repeats
+every finished write is refused even if the model insists, because it is usually the whole plan again.
+
+If nobody reviews the replan, every repeat is refused, because nothing says that a tool only sets a value. Setting the
+modes "maintenance", "live" and "maintenance" looks the same as paying the invoices "A", "B" and "A". A shared `acts_on`
+resource or a before-image does not help, because two debits of one wallet have both. The model is told to decline if it
+needs the repeat, since the other steps may be harmful without it.
 
 The workflow carries what the model was told from one validation to the next, so no answer can claim it. Each request
 shows the model only its last answer. A repeat that this answer lacks is therefore asked about again.
@@ -44,6 +49,10 @@ _WHOLE_PLAN_REMEDY = (
     f"{REPEAT_REMEDY}. An answer that repeats every finished write, as this one does, is always refused. If the goal "
     "needs all of them again, decline"
 )
+_UNREVIEWED_REMEDY = (
+    "Nobody reviews this plan, so a repeat is always refused. If the work must happen again, for example to set a "
+    "value back, decline. Otherwise omit the step, and refer to the finished one"
+)
 _MASK_REMEDY = (
     "If this step is done, leave it out. Otherwise take the value from the goal or a reference, or decline"
 )
@@ -53,12 +62,14 @@ _TAKEN_ID_REMEDY = (
 
 
 def check_repeats(checked: Checked, progress: PlanProgress, tools: Iterable[AnyTool]) -> Checked:
-    """Add a warning for each repeat that the model was told of, and a problem for each other one."""
+    """Add a warning for each repeat that is left to the approver, and a problem for each other one."""
     steps = checked.plan.steps if checked.plan else []
     finished = _FinishedCalls(progress, tools)
     repeats = list(_find_repeats(steps, progress, finished))
-    if repeats and finished.has_every_write(steps):
-        kept = []
+    kept: list[Problem] = []
+    if not progress.is_reviewed:
+        refused = [repeat.model_copy(update={"remedy": _UNREVIEWED_REMEDY}) for repeat in repeats]
+    elif repeats and finished.has_every_write(steps):
         refused = [repeat.model_copy(update={"remedy": _WHOLE_PLAN_REMEDY}) for repeat in repeats]
     else:
         kept = _select_told(repeats, progress.told_repeats)

@@ -150,6 +150,7 @@ class Replanner:
     async def _request_replan(
         self, options: _payloads.ReplanOptions, progress: _payloads.PlanProgress
     ) -> _ReplannedSteps:
+        progress = progress.model_copy(update={"is_reviewed": not options.approved})
         try:
             summary = "redact secrets from model input"
             activity_id = f"go-on-{self._replan_count}/clean_stand"

@@ -1,4 +1,4 @@
-"""A replan repeats a finished write only if the model was told of it and keeps it."""
+"""A replan repeats a finished write only if the model was told of it and keeps it, and a person reviews it."""
 
 from types import SimpleNamespace
 
@@ -27,7 +27,7 @@ def again(*steps, suffix="-again"):
 def replan(monkeypatch):
     """Run the workflow's side of a replan with both validations. The model repeats its last answer."""
 
-    async def run(*answers, done=(ADA, BOB), result=None, validate=validate_draft):
+    async def run(*answers, done=(ADA, BOB), result=None, validate=validate_draft, approved=False):
         questions = []
         _, redact, check_replan = create_activities(SimpleNamespace(catalogue=TOOLS))
 
@@ -49,7 +49,7 @@ def replan(monkeypatch):
             failed=[{"step": flight("full", flight="LH9"), "error": "sold out"}],
             not_begun=[],
         )
-        options = ReplanOptions(ask=ASK, task_queue="planner")
+        options = ReplanOptions(ask=ASK, task_queue="planner", approved=approved)
         replanner = _replan.Replanner(None, SimpleNamespace(continuing=options, pre_approved=[]), None)
         replanned = await replanner._request_replan(options, progress)
         ids = [step.id for step in replanned.steps]
@@ -79,6 +79,31 @@ def replan(monkeypatch):
 async def test_repeat_is_accepted_once_the_model_is_told_of_it_and_keeps_it(replan, answers, asked, ids):
     replanned = await replan(*answers)
     assert (len(replanned.questions), replanned.ids) == (asked, ids)
+
+
+@pytest.mark.parametrize(
+    ("answers", "ids"),
+    [
+        pytest.param([[*again(ADA), NEW]], [], id="one write reworded"),
+        pytest.param([again(ADA, BOB), again(ADA)], [], id="one write dropped"),
+        pytest.param([again(BOB)], [], id="the latest write"),
+        pytest.param([again(ADA), again(ADA), [NEW]], ["new"], id="corrected late"),
+    ],
+)
+async def test_replan_that_nobody_reviews_repeats_no_write(replan, answers, ids):
+    replanned = await replan(*answers, approved=True)
+    assert replanned.ids == ids
+    assert "set a value back, decline" in replanned.questions[1].problems[0].remedy
+
+
+async def test_worker_refuses_an_unreviewed_repeat_that_a_planner_calls_told(replan):
+    told = (await replan(again(ADA))).questions[1].problems
+
+    def accept(draft, *_):
+        return PlanDraftResult(plan=draft, warnings=told)
+
+    assert (await replan(again(ADA), validate=accept)).ids == ["ada-again"]
+    assert (await replan(again(ADA), validate=accept, approved=True)).ids == []
 
 
 @pytest.mark.parametrize("result", [{"booking": "X1"}, {"shortened": "{"}])

@@ -401,11 +401,14 @@ async def test_replan_outlasts_a_rate_limit_and_repeats_no_finished_write(
     assert (list(done.steps), dict(plans.world.makes)) == (["a", "d"], {"a": 1, "d": 1})
 
 
-async def test_replan_repeats_a_write_that_the_model_keeps(
+async def test_replan_repeats_a_write_that_the_model_keeps_and_a_person_approves(
     agent: Agent, plans: Plans, model: Scripted
 ) -> None:
     plans.world.make("a", "wanted")  # otherwise the second call conflicts with the first
     model.answers = [{"steps": [plans.named("again", "a")]}] * 2
-    done = await agent.done(plans.make("first"), *await failing(plans))
+    handle = await agent.start(plans.make("first"), *await failing(plans), approved=False)
+    assert "this call repeats the finished step a" in await asked_people(handle, plans)
+    await handle.execute_update("approve", {"step": "go_on#1", "who": "anna"})
+    done = await handle.result()
     assert (set(done.steps), len(model.asked)) == ({"first", "a", "again"}, 2)
     assert plans.world.log.count("make a") == 2
