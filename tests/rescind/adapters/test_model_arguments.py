@@ -5,14 +5,16 @@ import json
 import uuid
 from collections import defaultdict
 from dataclasses import dataclass
+from datetime import date
 from typing import Any
 
 import pytest
+from pydantic import ValidationError
 from temporalio import activity, workflow
 from temporalio.client import Client
 from temporalio.worker import UnsandboxedWorkflowRunner
 
-from rescind import Saga, undoable
+from rescind import Result, Saga, undoable
 from rescind._core.saga._patches import Patch
 from rescind.agents import AgentCalls, Limits, RunAgent, RunAgentInput, undoable_tool
 from rescind.agents._payloads import MODEL_TURN_ACTIVITY, ModelToolCall, ModelTurnInput, ModelTurnResult
@@ -163,6 +165,28 @@ async def test_call_with_an_ignored_field_runs_and_keeps_its_value(
     assert misspelt == correct == {"value": {"receipt": "r" * 100}}
     assert shortened.keys() == {"shortened", "rescind_warning"}
     assert bare == "noted"
+
+
+@pytest.mark.parametrize("parse", ["model_validate_json", "model_validate", "constructor"])
+def test_result_ignores_the_warning_and_stays_strict(parse: str) -> None:
+    class Sent(Result):
+        parcels: int
+        day: date
+
+    day = date(2099, 1, 10)
+
+    def read(**members: Any) -> Sent:
+        output = {"parcels": 1, "day": day, "rescind_warning": "crm_id was ignored"} | members
+        if parse == "model_validate_json":
+            return Sent.model_validate_json(json.dumps(output, default=str))
+        return Sent.model_validate(output) if parse == "model_validate" else Sent(**output)
+
+    assert read() == Sent(parcels=1, day=day)
+    assert Sent.model_json_schema()["properties"].keys() == {"changed", "parcels", "day"}
+    for wrong in ({"parcels": "1"}, {"other": 1}):
+        with pytest.raises(ValidationError) as raised:
+            read(**wrong)
+        assert [error["loc"] for error in raised.value.errors()] == [tuple(wrong)]
 
 
 async def test_model_is_told_of_an_ignored_field_and_can_undo_and_repeat_the_call(
