@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import re
 from collections.abc import Sequence
 from contextlib import suppress
@@ -24,6 +25,7 @@ MONEY_NAME = re.compile(
     r"|paid|pay|pence|price|refund|rent|salary|subtotal|sum|tax|tip|total|value)"
 )
 
+_RATE_WORDS = frozenset({"discount", "discounts", "tax"})
 _COUNT_OR_ID_WORDS = frozenset({"count", "quantity", "qty", "id", "ids"})
 _TIME_UNITS = frozenset({"minutes", "hours", "nights", "days", "weeks", "months", "years"})
 _NUMBER_WORD = re.compile(
@@ -77,11 +79,20 @@ def is_count_or_id(name: str) -> bool:
     return words[-1] in _COUNT_OR_ID_WORDS
 
 
-def is_float_fraction(value: object, schemas: Sequence[Schema]) -> bool:
-    """Return whether a `float` field has a rate, such as 0.1. A `Decimal` field, which also takes text, has none."""
+def is_rate(name: str, value: object, schemas: Sequence[Schema]) -> bool:
+    """Return whether a field that is named like an amount holds a rate, as `discount: 0.1` does.
+
+    A rate is a `float` below 1, in a field that declares a maximum of 1 or whose only word for money is `discount` or
+    `tax`. So `fee: 0.5` and `total_tax: 0.5` are amounts. A `Decimal` field, which also takes text, holds no rate.
+    """
     types = {schema.get("type") for schema in schemas}
     is_float_field = "number" in types and "string" not in types
-    return is_float_field and isinstance(value, float) and abs(value) < 1
+    if not (is_float_field and isinstance(value, float) and abs(value) < 1):
+        return False
+    if any(schema.get("maximum", schema.get("exclusiveMaximum", math.inf)) <= 1 for schema in schemas):
+        return True
+    prefix, _, last_word = name.lower().rpartition("_")
+    return last_word in _RATE_WORDS and not MONEY_NAME.search(prefix)
 
 
 def suggests_amount(name: str, schemas: Sequence[Schema], *, has_currency: bool) -> bool:

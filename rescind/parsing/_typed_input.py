@@ -304,7 +304,7 @@ def _find_bare_amount(
         name = str(path[-1])
         if not _spellings.MONEY_NAME.fullmatch(name.rpartition("_")[2].removesuffix("s")):
             return False
-        is_rate = _spellings.is_float_fraction(value, find_schemas_at(model, path))
+        is_rate = _spellings.is_rate(name, value, find_schemas_at(model, path))
         is_exempt = is_rate or _spellings.is_count_or_id(name)
         return not (is_exempt and allow_exemptions())
 

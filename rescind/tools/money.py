@@ -144,7 +144,7 @@ If the amount has a `currency` field beside it, a plan or an input file may give
 an MCP client that calls an activity. If a call has several amounts, always state its `currency` argument, which applies
 to all of them. For example, if `currency` defaults to euros, Rescind refuses `amount: 4200, fee: 1.00 USD`, because the
 fee would turn `amount` into dollars too. Rescind recognizes amounts by `WHOLE`, or by names such as `price`. A `float`
-below 1, such as `discount: 0.1`, counts as a rate.
+below 1 counts as a rate if it is a discount or a tax, such as `discount: 0.1`, or if its field declares `le=1`.
 """
 
 _WHOLE_AT_STRIPE = WhenNew(partial(_validate_integer_amount, at_stripe=True), first=True)
