@@ -133,8 +133,13 @@ def _save_failure(item: pytest.Item, report: pytest.TestReport, folder: Path) ->
     parts = [item.nodeid, report.longreprtext, *(f"--- {title}\n{text}" for title, text in report.sections)]
     (folder / "failure.txt").write_text("\n\n".join(parts), "utf-8", errors="replace")
     since = item.getparent(pytest.Module).stash.get(_FILE_STARTED_AT, 0)
-    for root in (_get_folder(), item.config._tmp_path_factory.getbasetemp()):
+    saved = set[tuple[int, int]]()
+    for root in (item.config._tmp_path_factory.getbasetemp(), _get_folder()):
         for log in _find_changed_logs(root, since):
+            identity = (log.stat().st_dev, log.stat().st_ino)
+            if identity in saved:  # a kept log is a link, and a restarted server keeps its log again
+                continue
+            saved.add(identity)
             with log.open("rb") as file:
                 file.seek(max(0, log.stat().st_size - _MAX_KEPT_BYTES))
                 (folder / _make_file_name(str(log.relative_to(root)))).write_bytes(file.read())
