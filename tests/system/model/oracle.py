@@ -308,8 +308,22 @@ class _Oracle:
         outcome = self._observations[saga.name].outcome
         if outcome == "committed" and not saga.can_commit:
             yield Violation(Rule.WRONG_OUTCOME, f"{saga.name} succeeded without a commit")
-        if outcome not in ("committed", "unknown") and self._must_commit(saga):
+        if outcome in ("committed", "unknown") or not self._must_commit(saga):
+            return
+        if outcome == "undone" and self._may_have_lost_its_turn(saga):
+            Exemption.FAILED_WAITER.excuse(self._scenario.name)
+        else:
             yield Violation(Rule.WRONG_OUTCOME, f"{saga.name} had only transient faults, but is {outcome}")
+
+    def _may_have_lost_its_turn(self, saga: SagaProgram) -> bool:
+        """Return whether a failover met a step that never ran, and whose lock another saga's step has used."""
+        has_failed_over = any(entry.endswith("database failover") for entry in self._provider.log)
+        if not (has_failed_over and self._scenario.locking):
+            return False
+        writers = {name for name, step in self._scenario.steps.items() if step.kind in ("set", "set_locked")}
+        started = writers & self._provider.first_reads.keys()
+        own = {step.name for step in saga.steps}
+        return bool((writers - started) & own) and bool(started - own)
 
     def _must_commit(self, saga: SagaProgram) -> bool:
         scenario = self._scenario

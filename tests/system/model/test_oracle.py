@@ -53,6 +53,8 @@ async def _play(provider: Provider, event: str) -> None:
             provider.operator_undos[saga] = provider.append_log(event)
         case ["pay", step]:
             await provider.handle(ProviderCall(action="apply", step=step, key="a-1", deduplicate=True))
+        case ["database", "failover"]:
+            provider.append_log(event)
         case ["waive", step]:
             provider.waived.add(step)
         case ["steal", step]:
@@ -119,6 +121,24 @@ async def test_oracle_for_a_restart_names_the_broken_rule(
     first, second = (_build_program(saga, Step(name=f"{saga}-1", kind="tool")) for saga in "ab")
     scenario = Scenario(name="n", first=first, second=second, neighbour="restart", interruption="terminate")
     assert await _judge(scenario, events, {"a": "abandoned", "b": outcome}) == {rule} - {None}
+
+
+@pytest.mark.parametrize(
+    ("events", "is_excused"),
+    [
+        ("read a-1, database failover", True),
+        ("read a-1", False),
+        ("database failover", False),
+        ("read a-1, read b-1, database failover", False),
+    ],
+)
+async def test_oracle_lets_a_failover_fail_only_a_waiter_that_never_ran(
+    events: str, is_excused: bool
+) -> None:
+    first, second = (_build_program(saga, Step(name=f"{saga}-1", kind="set_locked")) for saga in "ab")
+    scenario = Scenario(name="n", first=first, second=second, neighbour="concurrent saga", locking="step")
+    rules = await _judge(scenario, events, {"a": "unknown", "b": "undone"})
+    assert (Rule.WRONG_OUTCOME not in rules) is is_excused
 
 
 @pytest.mark.parametrize(
