@@ -78,7 +78,7 @@ class PlanProgress(FrozenModel):
         waits_for_approval: Whether every irreversible tool that the request does not pre-approve would wait. If the
             saga pre-approves more tools, new steps may use only the request's, so that none runs unapproved.
         told_repeats: The repeats of finished writes that the model was told of, and has kept in each answer since.
-        is_reviewed: Whether a person must approve the replan. If not, it may repeat no finished write.
+        is_reviewed: Whether a person must approve the replan. If not, `_repeats.py` accepts fewer repeats.
     """
 
     frame: PlanOptions
@@ -173,7 +173,7 @@ class ReplanOptions(FrozenModel, extra="forbid"):
         task_queue: Task queue of the worker that has the model's API key. If no worker polls it, the saga is undone.
         times: Maximum number of replans. The next failure undoes the saga.
         approved: Whether replans are pre-approved. If not, each waits for an `approve` or `reject` Update.
-            Only a replan that waits may repeat a finished write, for example to set a value back.
+            A pre-approved replan may repeat finished writes only to switch a value for a new step, and back.
     """
 
     ask: PlanRequest

@@ -1,17 +1,17 @@
 """Tells a replan's repeat that is meant from one that is a slip.
 
 A model often returns the whole plan again. Told only that an ID is taken, it renames the step and books twice. But
-equal calls can also be new work, as when maintenance mode is turned on a second time. So a person decides.
+equal calls can also be new work, as when maintenance mode is turned on a second time.
 
 A new step is a repeat if it has the same tool and arguments as a finished write, and the original plan did not have
 that repeat too. If a person reviews the replan, Rescind tells the model to keep the step only if the work must happen
 again. If the model keeps it, the repeat is accepted, and the approval request points it out. An answer that repeats
 every finished write is refused even if the model insists, because it is usually the whole plan again.
 
-If nobody reviews the replan, every repeat is refused, because nothing says that a tool only sets a value. Setting the
-modes "maintenance", "live" and "maintenance" looks the same as paying the invoices "A", "B" and "A". A shared `acts_on`
-resource or a before-image does not help, because two debits of one wallet have both. The model is told to decline if it
-needs the repeat, since the other steps may be harmful without it.
+If nobody reviews the replan, the model may keep only a *switch*: an earlier write of a tool, a new step that waits for
+it, and then that tool's latest write again. An example is maintenance mode, a migration, and live mode. Any other
+repeat is refused, because nothing says that a tool only sets a value: booking for Ada, Bob and Ada again looks the same
+as setting a value back. The model is then told to decline, since the other steps may be harmful without the repeat.
 
 The workflow carries what the model was told from one validation to the next, so no answer can claim it. Each request
 shows the model only its last answer. A repeat that this answer lacks is therefore asked about again.
@@ -50,7 +50,7 @@ _WHOLE_PLAN_REMEDY = (
     "needs all of them again, decline"
 )
 _UNREVIEWED_REMEDY = (
-    "Nobody reviews this plan, so a repeat is always refused. If the work must happen again, for example to set a "
+    "Nobody reviews this plan, so this repeat is refused. If the work must happen again, for example to set a "
     "value back, decline. Otherwise omit the step, and refer to the finished one"
 )
 _MASK_REMEDY = (
@@ -62,12 +62,13 @@ _TAKEN_ID_REMEDY = (
 
 
 def check_repeats(checked: Checked, progress: PlanProgress, tools: Iterable[AnyTool]) -> Checked:
-    """Add a warning for each repeat that is left to the approver, and a problem for each other one."""
+    """Add a warning for each repeat that is accepted, and a problem for each other one."""
     steps = checked.plan.steps if checked.plan else []
     finished = _FinishedCalls(progress, tools)
     repeats = list(_find_repeats(steps, progress, finished))
+    forbidden = [] if progress.is_reviewed else _select_outside_switches(repeats, steps, finished)
     kept: list[Problem] = []
-    if not progress.is_reviewed:
+    if forbidden:
         refused = [repeat.model_copy(update={"remedy": _UNREVIEWED_REMEDY}) for repeat in repeats]
     elif repeats and finished.has_every_write(steps):
         refused = [repeat.model_copy(update={"remedy": _WHOLE_PLAN_REMEDY}) for repeat in repeats]
@@ -105,6 +106,17 @@ def _find_repeats(
             if call in finished.steps and allowed[call] < 0:
                 message = REPEAT_MESSAGE.format(step=finished.steps[call])
                 yield make_problem(ProblemCode.SAME_STEP, ("steps", index, *subpath), message, REPEAT_REMEDY)
+
+
+def _select_outside_switches(
+    repeats: Sequence[Problem], steps: Sequence[Step], finished: _FinishedCalls
+) -> list[Problem]:
+    """Return the repeats that neither begin nor end a switch."""
+    if not repeats:
+        return []
+    switches = finished.find_switches(steps)
+    places = {f"/steps/{index}" for index, step in enumerate(steps) if step.id in switches}
+    return [repeat for repeat in repeats if repeat.place not in places]
 
 
 def _select_told(repeats: Iterable[Problem], told: Iterable[Problem]) -> list[Problem]:
@@ -189,6 +201,25 @@ class _FinishedCalls:
                     originals.setdefault(step.id, first_steps[call])
         return not missing
 
+    def find_switches(self, steps: Sequence[Step]) -> set[str]:
+        """Return the IDs of the steps that begin or end a switch."""
+        latest = {step.tool: self._identify(step.tool, step.arguments, self._results) for step in self._done}
+        calls = {step.id: self._identify(step.tool, step.arguments, self._results) for step in steps}
+        ancestors = _list_ancestors(steps)
+        repeated = [step for step in steps if calls[step.id] in self.steps]
+        new = {name for name, call in calls.items() if call not in self.steps}
+        switches: set[str] = set()
+        for end in repeated:
+            if calls[end.id] != latest[end.tool]:
+                continue
+            between = ancestors.get(end.id, set()) & new
+            before_new_work = set[str]().union(*(ancestors[name] for name in between))
+            for begin in repeated:
+                is_other_value = begin.tool == end.tool and calls[begin.id] != calls[end.id]
+                if is_other_value and begin.id in before_new_work:
+                    switches |= {begin.id, end.id}
+        return switches
+
     def _is_read(self, tool: str) -> bool:
         return tool in self._tools and self._tools[tool].read_only
 
@@ -209,6 +240,15 @@ def _sort_by_dependencies(steps: Iterable[Step]) -> list[Step]:
         return [by_id[name] for name in sorter.static_order() if name in by_id]
     except CycleError:  # `check` has reported it
         return []
+
+
+def _list_ancestors(steps: Iterable[Step]) -> dict[str, set[str]]:
+    """Return, for each step, the steps that it waits for directly or indirectly."""
+    ancestors: dict[str, set[str]] = {}
+    for step in _sort_by_dependencies(steps):
+        direct = set(get_dependencies(step))
+        ancestors[step.id] = direct.union(*(ancestors.get(name, ()) for name in direct))
+    return ancestors
 
 
 def _rename_references(value: JsonValue, names: Mapping[str, str]) -> JsonValue:

@@ -1,5 +1,6 @@
-"""A replan repeats a finished write only if the model was told of it and keeps it, and a person reviews it."""
+"""A replan repeats a finished write only if the model was told of it and keeps it. Unreviewed, it must be a switch."""
 
+from itertools import pairwise
 from types import SimpleNamespace
 
 import pytest
@@ -15,12 +16,17 @@ from tests.rescind.planner.test_guards import ASK, email, flight
 PROSE = "Sure!"
 ADA = flight("ada")
 BOB = flight("bob", passenger="Bob")
+CAROL = flight("carol", passenger="Carol")
 NEW = flight("new", passenger="Eve")
 INVALID = flight("new", day="soon")
 
 
 def again(*steps, suffix="-again"):
     return [step | {"id": step["id"] + suffix} for step in steps]
+
+
+def chain(first, *later):
+    return [first, *(step | {"needs": [before["id"]]} for before, step in pairwise([first, *later]))]
 
 
 @pytest.fixture
@@ -88,12 +94,20 @@ async def test_repeat_is_accepted_once_the_model_is_told_of_it_and_keeps_it(repl
         pytest.param([again(ADA, BOB), again(ADA)], [], id="one write dropped"),
         pytest.param([again(BOB)], [], id="the latest write"),
         pytest.param([again(ADA), again(ADA), [NEW]], ["new"], id="corrected late"),
+        pytest.param([[*again(ADA, BOB), NEW]], [], id="two writes side by side"),
+        pytest.param([chain(*again(ADA, BOB), NEW)], [], id="two writes in a row"),
+        pytest.param([chain(*again(BOB), NEW, *again(ADA))], [], id="not back to the latest"),
     ],
 )
-async def test_replan_that_nobody_reviews_repeats_no_write(replan, answers, ids):
-    replanned = await replan(*answers, approved=True)
+async def test_replan_that_nobody_reviews_refuses_other_repeats(replan, answers, ids):
+    replanned = await replan(*answers, done=(ADA, CAROL, BOB), approved=True)
     assert replanned.ids == ids
     assert "set a value back, decline" in replanned.questions[1].problems[0].remedy
+
+
+async def test_replan_that_nobody_reviews_may_switch_a_value_for_a_new_step_and_back(replan):
+    replanned = await replan(chain(*again(ADA), NEW, *again(BOB)), done=(ADA, CAROL, BOB), approved=True)
+    assert (len(replanned.questions), replanned.ids) == (2, ["ada-again", "new", "bob-again"])
 
 
 async def test_worker_refuses_an_unreviewed_repeat_that_a_planner_calls_told(replan):
