@@ -8,10 +8,11 @@ that repeat too. If a person reviews the replan, Rescind tells the model to keep
 again. If the model keeps it, the repeat is accepted, and the approval request points it out. An answer that repeats
 every finished write is refused even if the model insists, because it is usually the whole plan again.
 
-If nobody reviews the replan, the model may keep only a *switch*: an earlier write of a tool, a new step that waits for
-it, and then that tool's latest write again. An example is maintenance mode, a migration, and live mode. Any other
-repeat is refused, because nothing says that a tool only sets a value: booking for Ada, Bob and Ada again looks the same
-as setting a value back. The model is then told to decline, since the other steps may be harmful without the repeat.
+If nobody reviews the replan, the model may keep only a *switch*, which has exactly two repeats: an earlier write of a
+tool, then a new call of the tool that failed, and then the first tool's latest write again. An example is maintenance
+mode, the failed migration, and live mode. Any other repeat is refused, because nothing says that a tool only sets a
+value: booking for Ada, Bob and Ada again looks the same as setting a value back. The model is then told to decline,
+since the other steps may be harmful without the repeat.
 
 The workflow carries what the model was told from one validation to the next, so no answer can claim it. Each request
 shows the model only its last answer. A repeat that this answer lacks is therefore asked about again.
@@ -66,9 +67,8 @@ def check_repeats(checked: Checked, progress: PlanProgress, tools: Iterable[AnyT
     steps = checked.plan.steps if checked.plan else []
     finished = _FinishedCalls(progress, tools)
     repeats = list(_find_repeats(steps, progress, finished))
-    forbidden = [] if progress.is_reviewed else _select_outside_switches(repeats, steps, finished)
     kept: list[Problem] = []
-    if forbidden:
+    if not (progress.is_reviewed or _is_switch(repeats, steps, progress, finished)):
         refused = [repeat.model_copy(update={"remedy": _UNREVIEWED_REMEDY}) for repeat in repeats]
     elif repeats and finished.has_every_write(steps):
         refused = [repeat.model_copy(update={"remedy": _WHOLE_PLAN_REMEDY}) for repeat in repeats]
@@ -108,15 +108,24 @@ def _find_repeats(
                 yield make_problem(ProblemCode.SAME_STEP, ("steps", index, *subpath), message, REPEAT_REMEDY)
 
 
-def _select_outside_switches(
-    repeats: Sequence[Problem], steps: Sequence[Step], finished: _FinishedCalls
-) -> list[Problem]:
-    """Return the repeats that neither begin nor end a switch."""
-    if not repeats:
-        return []
-    switches = finished.find_switches(steps)
-    places = {f"/steps/{index}" for index, step in enumerate(steps) if step.id in switches}
-    return [repeat for repeat in repeats if repeat.place not in places]
+def _is_switch(
+    repeats: Sequence[Problem], steps: Sequence[Step], progress: PlanProgress, finished: _FinishedCalls
+) -> bool:
+    """Return whether the repeats only set a value for another call of a tool that failed, and then set it back."""
+    places = {repeat.place for repeat in repeats}
+    pair = [step for index, step in enumerate(steps) if f"/steps/{index}" in places]
+    if not len(repeats) == len(pair) == 2:
+        return False
+    ancestors = _list_ancestors(steps)
+    if not ancestors:  # the steps form a cycle
+        return False
+    begin, end = sorted(pair, key=lambda step: len(ancestors[step.id]))
+    is_set_back = finished.is_latest_write(end) and not finished.is_latest_write(begin)
+    if begin.tool != end.tool or not is_set_back:
+        return False
+    failed_tools = {item.step.tool for item in progress.failed}
+    between = [step for step in steps if begin.id in ancestors[step.id] and step.id in ancestors[end.id]]
+    return any(step.tool in failed_tools for step in between)
 
 
 def _select_told(repeats: Iterable[Problem], told: Iterable[Problem]) -> list[Problem]:
@@ -201,24 +210,11 @@ class _FinishedCalls:
                     originals.setdefault(step.id, first_steps[call])
         return not missing
 
-    def find_switches(self, steps: Sequence[Step]) -> set[str]:
-        """Return the IDs of the steps that begin or end a switch."""
-        latest = {step.tool: self._identify(step.tool, step.arguments, self._results) for step in self._done}
-        calls = {step.id: self._identify(step.tool, step.arguments, self._results) for step in steps}
-        ancestors = _list_ancestors(steps)
-        repeated = [step for step in steps if calls[step.id] in self.steps]
-        new = {name for name, call in calls.items() if call not in self.steps}
-        switches: set[str] = set()
-        for end in repeated:
-            if calls[end.id] != latest[end.tool]:
-                continue
-            between = ancestors.get(end.id, set()) & new
-            before_new_work = set[str]().union(*(ancestors[name] for name in between))
-            for begin in repeated:
-                is_other_value = begin.tool == end.tool and calls[begin.id] != calls[end.id]
-                if is_other_value and begin.id in before_new_work:
-                    switches |= {begin.id, end.id}
-        return switches
+    def is_latest_write(self, step: Step) -> bool:
+        """Return whether the step equals the last finished call of its tool. That tool must have one."""
+        latest = [each for each in self._done if each.tool == step.tool][-1]
+        first, second = (self._identify(step.tool, each.arguments, self._results) for each in (step, latest))
+        return first == second
 
     def _is_read(self, tool: str) -> bool:
         return tool in self._tools and self._tools[tool].read_only

@@ -16,6 +16,7 @@ from tests.rescind.planner.test_guards import ASK, email, flight
 PROSE = "Sure!"
 ADA = flight("ada")
 BOB = flight("bob", passenger="Bob")
+ADA2 = flight("ada2")
 CAROL = flight("carol", passenger="Carol")
 NEW = flight("new", passenger="Eve")
 INVALID = flight("new", day="soon")
@@ -97,6 +98,8 @@ async def test_repeat_is_accepted_once_the_model_is_told_of_it_and_keeps_it(repl
         pytest.param([[*again(ADA, BOB), NEW]], [], id="two writes side by side"),
         pytest.param([chain(*again(ADA, BOB), NEW)], [], id="two writes in a row"),
         pytest.param([chain(*again(BOB), NEW, *again(ADA))], [], id="not back to the latest"),
+        pytest.param([chain(*again(ADA), email(), *again(BOB))], [], id="around another tool's call"),
+        pytest.param([chain(*again(ADA, ADA2), NEW, *again(BOB))], [], id="three repeats"),
     ],
 )
 async def test_replan_that_nobody_reviews_refuses_other_repeats(replan, answers, ids):
@@ -106,6 +109,7 @@ async def test_replan_that_nobody_reviews_refuses_other_repeats(replan, answers,
 
 
 async def test_replan_that_nobody_reviews_may_switch_a_value_for_a_new_step_and_back(replan):
+    """No declaration tells a setter from a booking, so this shape alone decides."""
     replanned = await replan(chain(*again(ADA), NEW, *again(BOB)), done=(ADA, CAROL, BOB), approved=True)
     assert (len(replanned.questions), replanned.ids) == (2, ["ada-again", "new", "bob-again"])
 
