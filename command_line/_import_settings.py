@@ -11,10 +11,14 @@ _HOST = "placeholder.invalid"  # this top-level domain never resolves
 _SWITCH_VALUES = ("", "0", "1", "true", "false", "yes", "no", "on", "off")
 _URL_SCHEME = re.compile(r"[a-z][a-z0-9+.-]*://", re.IGNORECASE)
 
+# A short number is a setting such as `STRIPE_FEE_PERCENT=2.9`, unless its name says that it is an address or a secret.
+_SHORT_NUMBER = re.compile(r"\d{1,5}(\.\d{1,5})?")
+_SENSITIVE_NUMBER = re.compile(r"(PORT|ID|PIN|KEY|TOKEN|SECRET|PASS|PASSWORD)$")
+
 # These are neither credentials nor addresses. A bucket is harmless only on AWS, whose endpoint is replaced.
 _HARMLESS_NAME = re.compile(
     r"(AWS|S3|ECS)(_\w+)?_(BUCKET|CLUSTER|PREFIX|REGION)(_NAME)?"
-    r"|\w+_(BRANCH|COMMIT|CURRENCY|FROM|REF|SENDER|SHA|SUBJECT|TAG|TASK_QUEUE|TIMEOUT|VERSION)"
+    r"|\w+_(BRANCH|COMMIT|CURRENCY|FROM|LEVEL|REF|SENDER|SHA|SUBJECT|TAG|TASK_QUEUE|TIMEOUT|VERSION)"
 )
 
 # The clients of the local services read these themselves, and a placeholder would break them: boto3 raises for an
@@ -50,6 +54,8 @@ def _choose_value(name: str, value: str) -> str:
     if scheme := _URL_SCHEME.match(value):
         return f"{scheme[0]}{_HOST}"
     if _HARMLESS_NAME.fullmatch(name.upper()):
+        return value
+    if _SHORT_NUMBER.fullmatch(value) and not _SENSITIVE_NUMBER.search(name.upper()):
         return value
     if value.isdecimal():
         return "0"

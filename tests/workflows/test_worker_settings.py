@@ -28,6 +28,8 @@ def read_on_import(stack: Description, shell: dict[str, str]) -> dict[str, str]:
         ("GITHUB_TOKEN", "own", "placeholder.invalid"),
         ("GOOGLE_BUCKET", "docs", "placeholder.invalid"),
         ("SMTP_HOST", "own.invalid", "placeholder.invalid"),
+        ("STRIPE_FEE_PERCENT", "2.9", "2.9"),
+        ("TEMPORAL_LOG_LEVEL", "INFO", "INFO"),
         ("SMTP_PORT", "587", "0"),
         ("EMAIL_TO", "ada@example.com", "placeholder@placeholder.invalid"),
         ("S3_PREFIX", "https://own:secret@own.invalid/a", "https://placeholder.invalid"),
