@@ -16,6 +16,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Generator, Iterator
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import IO
@@ -135,20 +136,17 @@ def _save_failure(item: pytest.Item, report: pytest.TestReport, folder: Path) ->
     since = item.getparent(pytest.Module).stash.get(_FILE_STARTED_AT, 0)
     saved = set[tuple[int, int]]()
     for root in (item.config._tmp_path_factory.getbasetemp(), _get_folder()):
-        for log in _find_changed_logs(root, since):
-            identity = (log.stat().st_dev, log.stat().st_ino)
-            if identity in saved:  # a kept log is a link, and a restarted server keeps its log again
-                continue
-            saved.add(identity)
-            with log.open("rb") as file:
-                file.seek(max(0, log.stat().st_size - _MAX_KEPT_BYTES))
+        for log in _find_logs(root):
+            with suppress(OSError), log.open("rb") as file:  # a program may be deleting its folder
+                status = os.fstat(file.fileno())
+                identity = (status.st_dev, status.st_ino)  # a kept log is a link to one that may still exist
+                if status.st_mtime < since or identity in saved:
+                    continue
+                saved.add(identity)
+                file.seek(max(0, status.st_size - _MAX_KEPT_BYTES))
                 (folder / _make_file_name(str(log.relative_to(root)))).write_bytes(file.read())
 
 
-def _find_changed_logs(root: Path, since: float) -> Iterator[Path]:
+def _find_logs(root: Path) -> Iterator[Path]:
     for parent, _, names in os.walk(root):  # unlike `rglob`, it skips a folder that is being deleted
-        for name in names:
-            log = Path(parent, name)
-            is_log = name == "log" or name.endswith(".log")
-            if is_log and log.is_file() and log.stat().st_mtime >= since:
-                yield log
+        yield from (Path(parent, name) for name in names if name == "log" or name.endswith(".log"))

@@ -33,7 +33,8 @@ class Scheduler(LoadFileScheduling):
 
     @override
     def _assign_work_unit(self, node) -> None:
-        takes_heavy_files = node in self.nodes[:MAX_HEAVY_FILES]
+        working = [each for each in self.nodes if not each.shutting_down]
+        takes_heavy_files = node in working[:MAX_HEAVY_FILES]
         allowed = [name for name in self.workqueue if takes_heavy_files or not self._is_heavy(name)]
         if not allowed:
             node.shutdown()

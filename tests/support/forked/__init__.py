@@ -127,6 +127,7 @@ class _LoggedProcess(subprocess.Popen[str]):
 
     @override
     def communicate(self, input: str | None = None, timeout: float | None = None) -> tuple[str, str]:
+        assert input is None, "write to `stdin` instead"
         self.wait(timeout)
         if self.stdout is None or self.stdout.closed:
             return "", ""

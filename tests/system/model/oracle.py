@@ -316,14 +316,19 @@ class _Oracle:
             yield Violation(Rule.WRONG_OUTCOME, f"{saga.name} had only transient faults, but is {outcome}")
 
     def _may_have_lost_its_turn(self, saga: SagaProgram) -> bool:
-        """Return whether a failover met a step that never ran, and whose lock another saga's step has used."""
-        has_failed_over = any(entry.endswith("database failover") for entry in self._provider.log)
-        if not (has_failed_over and self._scenario.locking):
+        """Return whether a failover met the saga's first step that never ran, and that step needs a contested lock."""
+        provider = self._provider
+        before_outcome = provider.log[: self._observations[saga.name].at]
+        if not any(entry.endswith("database failover") for entry in before_outcome):
             return False
-        writers = {name for name, step in self._scenario.steps.items() if step.kind in ("set", "set_locked")}
-        started = writers & self._provider.first_reads.keys()
-        own = {step.name for step in saga.steps}
-        return bool((writers - started) & own) and bool(started - own)
+        started = provider.first_reads.keys() | {effect.call.step for effect in provider.effects}
+        unstarted = (group for group in saga.groups if any(step.name not in started for step in group.steps))
+        group = next(unstarted, None)
+        is_waiter = group and any(
+            step.kind == "set_locked" and step.name not in started for step in group.steps
+        )
+        others = [step for step in self._scenario.steps.values() if step not in saga.steps]
+        return bool(is_waiter) and any(step.kind == "set_locked" and step.name in started for step in others)
 
     def _must_commit(self, saga: SagaProgram) -> bool:
         scenario = self._scenario

@@ -129,6 +129,7 @@ async def test_oracle_for_a_restart_names_the_broken_rule(
         ("read a-1, database failover", True),
         ("read a-1", False),
         ("database failover", False),
+        ("read a-1, result, database failover", False),
         ("read a-1, read b-1, database failover", False),
     ],
 )
