@@ -107,8 +107,9 @@ end $$;
 
 -- Whether the step's compensation has returned, and its undo only waits to see whether the effect appears late. That
 -- lookup needs no lock. If the compensation is to be called again, the fact `undo` is removed first.
+-- A step that has been stuck since may have an effect, so its retries keep the locks.
 create or replace function awaits_last_look(e effect) returns boolean language sql immutable as $$
-    select (e.state = 'undoing' and e.facts ?& '{compensated_turn,undo}') is true
+    select (e.state = 'undoing' and e.facts ?& '{compensated_turn,undo}' and not e.facts ? 'was_stuck') is true
 $$;
 
 -- Like `has_active_effects`, but without the steps of a rollback that only await their last look.

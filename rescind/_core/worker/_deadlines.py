@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterable
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 
 from temporalio import activity
 from temporalio.api.history.v1 import HistoryEvent
@@ -13,32 +13,33 @@ from rescind._core._timings import TIMINGS
 from rescind._core.worker._attempt import get_client
 
 
-async def has_deadline_within(seconds: float) -> bool:
-    """Return whether the workflow times out, or one of its timers fires, so soon after this attempt's start.
+async def fetch_next_deadline() -> datetime | None:
+    """Return when the workflow times out or its next timer fires, or None if it has neither.
 
     A timer may be an `asyncio.timeout` around the step, which the history does not tell from a sleep in another task.
-    The answer is False if the history cannot be read in time, because the next attempt asks again.
+    The result is also None if the history cannot be read in time, because the next attempt asks again.
     """
     info = activity.info()
-    handle = get_client().get_workflow_handle(info.workflow_id or "", run_id=info.workflow_run_id)
-    deadline = None
-    with suppress(RPCError, TimeoutError):
+    with suppress(RPCError, TimeoutError, RuntimeError):  # a conformance check has no client
+        handle = get_client().get_workflow_handle(info.workflow_id or "", run_id=info.workflow_run_id)
         async with asyncio.timeout(TIMINGS.workflow_describe_timeout.total_seconds()):
-            deadline = await find_next_deadline(handle.fetch_history_events())
-    return deadline is not None and deadline < info.started_time + timedelta(seconds=seconds)
+            return await find_next_deadline(handle.fetch_history_events())
+    return None
 
 
 async def find_next_deadline(events: AsyncIterable[HistoryEvent]) -> datetime | None:
-    """Return the earliest end of the run's timeout and of its pending timers, or None if it has none."""
+    """Return the earliest end of the workflow's timeouts and of its pending timers, or None if it has none."""
     ends_by_event = dict[int, datetime]()
     async for event in events:
         time = event.event_time.ToDatetime(UTC)
         if event.HasField("workflow_execution_started_event_attributes"):
             started = event.workflow_execution_started_event_attributes
-            # The server limits the run's timeout to the execution's, and starts it after any backoff.
             if timeout := started.workflow_run_timeout.ToTimedelta():
                 backoff = started.first_workflow_task_backoff.ToTimedelta()
                 ends_by_event[event.event_id] = time + backoff + timeout
+            # After a continue-as-new, the execution can expire before the run's own timeout.
+            if started.workflow_execution_expiration_time.seconds > 0:
+                ends_by_event[0] = started.workflow_execution_expiration_time.ToDatetime(UTC)
         elif event.HasField("timer_started_event_attributes"):
             duration = event.timer_started_event_attributes.start_to_fire_timeout.ToTimedelta()
             ends_by_event[event.event_id] = time + duration

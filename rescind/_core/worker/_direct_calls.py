@@ -32,13 +32,11 @@ async def build_direct_call_error(params: object) -> ApplicationError:
     info = activity.info()
     has_tool_argument = isinstance(params, ToolInput) and params.step == TOOL_ARGUMENT_STEP
     message = f"{info.activity_type} belongs to a tool and was not run. {_ADVICE}"
-    if has_tool_argument:
-        return contract_broken_error(message, state=None)
     if await _may_have_run(info):
         return ApplicationError(
             f"{info.activity_type} belongs to a tool on this worker, so this attempt was not run. {_ADVICE}"
         )
-    if await _is_last_attempt(info):
+    if has_tool_argument or await _is_last_attempt(info):
         return contract_broken_error(message, state=None)
     return ApplicationError(message, type=_NEVER_RUN_TYPE)
 

@@ -60,6 +60,7 @@ class ForwardState:
         system: The name of the system on which the step acts.
         step_version: The tool's version at the step's first attempt.
         earlier_undo: An undo that this call may repeat, for the alert about a second one.
+        workflow_deadline: The workflow's next timer or timeout. It is fetched only once the usual attempts are used up.
     """
 
     def __init__(self, tool: AnyTool, runtime: _runtime.WorkerRuntime, params: ForwardInput) -> None:
@@ -91,6 +92,7 @@ class ForwardState:
         self.repeats_found_effect = False
         self.baseline: Baseline | None = None
         self.failures = CallFailures()
+        self.workflow_deadline: datetime | None = None
         self.system: str | None = None
         self.step_version = tool.version
         self.call_ends_at = math.inf
@@ -117,7 +119,12 @@ class ForwardState:
         """For how much longer the call is retried before the step adopts what its lookup finds."""
         if self.sighting.is_complete or self.tool.undo_if_unsure:
             return 0
-        return self.failures.retry_seconds
+        seconds = self.failures.retry_seconds
+        if self.workflow_deadline is None or self.failures.has_recurring_error:
+            return seconds
+        # Waiting out a wave of 503s only spares an alert, so it must leave as much time again for the later steps.
+        halfway = (self.failures.since + self.workflow_deadline.timestamp()) / 2
+        return min(seconds, halfway - activity.info().started_time.timestamp())
 
     def now(self) -> datetime:
         """Return the time by the clock of Temporal's server, which all workers share."""

@@ -218,6 +218,10 @@ class WorkerScript(Script):
         update = "update effect set facts = facts - 'returned_at' where key = %s"
         self.connection.execute(update, [self._get_address().key])
 
+    async def lock_states(self) -> list[str]:
+        query = "select state from resource_lock where saga = %s"
+        return [state for (state,) in self.connection.execute(query, [self._get_address().saga])]
+
     async def start_timer(self, hours: float) -> None:
         """Give the workflow a history that has only this timer."""
         attributes = {"start_to_fire_timeout": timedelta(hours=hours)}

@@ -8,6 +8,12 @@ from temporalio.api.history.v1 import HistoryEvent
 from rescind._core.worker._deadlines import find_next_deadline
 
 START = datetime(2027, 1, 1, tzinfo=UTC)
+CONTINUED = {
+    "workflow_execution_started_event_attributes": {
+        "workflow_run_timeout": {"seconds": 90},
+        "workflow_execution_expiration_time": START + timedelta(seconds=70),
+    }
+}
 
 
 def started(timeout=0, backoff=0):
@@ -28,6 +34,7 @@ def timer(seconds):
         ([started()], None),
         ([started(90)], 90),
         ([started(90, backoff=60), timer(600)], 150),
+        ([CONTINUED], 70),
         ([started(600), timer(90), timer(300)], 90),
         ([started(), timer(5), {"timer_fired_event_attributes": {"started_event_id": 2}}], None),
         ([started(90), timer(5), {"timer_canceled_event_attributes": {"started_event_id": 2}}], 90),
