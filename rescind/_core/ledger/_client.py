@@ -328,7 +328,7 @@ class Ledger(
             error: A human-readable error message.
             fingerprint: A hash of the result, if an equal call with an equal result is the same external effect.
             facts: Evidence to keep for the undo. Members that Rescind does not declare are not encrypted.
-            is_unchecked: The fingerprint is of an ID that no lookup can check. The ledger then records whether a saga
+            is_unchecked: The fingerprint is of an ID that no lookup has checked. The ledger then records whether a saga
                 has already undone an effect with that ID, and returns that saga as `Finished.undone_by`.
         """
         return await self._call_function(

@@ -46,13 +46,18 @@ from rescind.evidence._classification import AttemptOutcome
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class AppliedCall:
-    """A call that took effect. `recovered` means that the lookup found the effect of an earlier attempt."""
+    """A call that took effect.
+
+    `recovered` means that the lookup found the effect of an earlier attempt, and `is_unchecked` that nothing has shown
+    whether a saga has undone the effect with this `fingerprint`.
+    """
 
     result: SerializedResult
     changed: bool
     recovered: bool
     fingerprint: str | None
     facts: dict[str, JsonValue] | None
+    is_unchecked: bool = False
 
 
 async def describe_applied(
@@ -70,8 +75,9 @@ async def describe_applied(
     except Exception as error:  # noqa: BLE001  (the effect must be recorded whatever the author's function does)
         problem = f"its effect_id raised {type(error).__name__}: {_failures.truncated_message(error)}"
         serialized = SerializedResult(serialized.value, serialized.error or problem, serialized.size)
+    is_unchecked = is_unchecked_id(state.tool, fingerprint)
     if fingerprint and not recovered:
-        await reject_undone_effect(
+        is_unchecked |= await reject_undone_effect(
             state.tool, state.runtime, state.address, call, attempt, fingerprint=fingerprint
         )
 
@@ -92,7 +98,12 @@ async def describe_applied(
         facts |= describe_return(state.tool, state.now())
     changed = not isinstance(result, Result) or result.changed
     return AppliedCall(
-        serialized, changed=changed, recovered=recovered, fingerprint=fingerprint, facts=facts or None
+        serialized,
+        changed=changed,
+        recovered=recovered,
+        fingerprint=fingerprint,
+        facts=facts or None,
+        is_unchecked=is_unchecked,
     )
 
 
@@ -149,7 +160,7 @@ async def _report_applied(
         error=serialized.error if serialized.value is None else None,
         fingerprint=applied.fingerprint,
         facts=applied.facts,
-        is_unchecked=is_unchecked_id(state.tool, applied.fingerprint),
+        is_unchecked=applied.is_unchecked,
     )
 
 

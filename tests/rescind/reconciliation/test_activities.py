@@ -3,7 +3,10 @@
 from typing import Any
 
 import pytest
+from temporalio import activity
 
+from rescind import undoable
+from rescind._core.adapters._lookup import Baseline, dump_baseline
 from rescind._core.alerts._dispatch import get_alert_severity
 from rescind._core.ledger._operator_calls import LookupFinding
 from rescind._core.ledger._report import build_report_from_ledger
@@ -194,6 +197,33 @@ async def test_confirmed_result_is_identified_by_the_tools_effect_id(stage: Stag
     )
 
     assert (await stage.ledger.undo_begin(saga.at(1), ttl=1, whole=False)).conflict == other.id
+
+
+@pytest.mark.parametrize("is_keyed", [False, True, None])
+async def test_confirmed_id_of_a_keyless_call_is_shared_with_an_equal_call(stage: Stage, is_keyed) -> None:
+    async def pay(world: str, name: str) -> str: ...
+
+    async def refund(payment: str) -> None: ...
+
+    tool = undoable(
+        activity.defn(name=f"pay_{is_keyed}")(pay),
+        undo=activity.defn(name=f"refund_{is_keyed}")(refund),
+        undo_args=lambda _, payment: [payment],
+    )
+    stage.register(tool)
+    sagas = [await stage.add("intended", owner="gone", tool=tool, isolation=StepIsolation()) for _ in "ab"]
+    for saga in sagas:
+        await stage.ledger.remember(
+            saga.at(1), 1, dump_baseline(Baseline(lookup="absent", is_keyed=is_keyed))
+        )
+        await stage.ledger.fence(saga.at(1))
+        await stage.ledger.settle(saga.at(1), RecordState.IN_DOUBT)
+        confirmation = build_input(saga, "confirm", "none", "pay_1").model_copy(update={"tool": tool.name})
+        await stage.call(payloads.OPERATOR_ACTION_ACTIVITY, confirmation)
+
+    admission = await stage.ledger.undo_begin(sagas[0].at(1), ttl=1, whole=False)
+
+    assert admission.conflict == (sagas[1].id if is_keyed is False else None)
 
 
 async def test_step_cannot_be_declared_absent_while_an_attempt_is_in_flight(stage: Stage) -> None:

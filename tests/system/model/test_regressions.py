@@ -6,7 +6,15 @@ import pytest
 
 from embedded import Description
 from tests.system.model.deployment import run_scenarios
-from tests.system.model.scenarios import Group, Program, SagaProgram, Scenario, Step, UndoFault
+from tests.system.model.scenarios import (
+    NEVER_CONFIRMED,
+    Group,
+    Program,
+    SagaProgram,
+    Scenario,
+    Step,
+    UndoFault,
+)
 
 pytestmark = [pytest.mark.release, pytest.mark.timeout(600)]
 
@@ -62,3 +70,26 @@ async def test_keyed_saga_reset_while_unwinding_releases_its_lock(stack: Descrip
     )
     [driver] = await run_scenarios([scenario], stack, tmp_path)
     assert driver.judge() == [], driver.describe()
+
+
+async def test_restart_does_not_commit_on_a_refunded_payment_that_a_lookup_found(
+    stack: Description, tmp_path: Path
+) -> None:
+    """The first saga's worker dies during the call, so only its lookup learns the payment's ID."""
+    payment = Step(name="n1-a-0-0", kind="undoable", provider="business key")
+    repeat = payment.model_copy(update={"name": "n1-b-0-0", "repeats": payment.name})
+    first = SagaProgram(name="n1-a-0", groups=[Group(kind="sequence", members=[payment])], ending="failure")
+    second = SagaProgram(name="n1-b-0", groups=[Group(kind="sequence", members=[repeat])], ending="commit")
+    scenario = Scenario(
+        name="n1",
+        first=Program(shape="one saga", layout="single", sagas=[first]),
+        second=Program(shape="one saga", layout="single", sagas=[second]),
+        neighbour="restart",
+        interruption="terminate",
+        outage="worker kill",
+        at_call=1,
+        timing="after effect",
+    )
+    [driver] = await run_scenarios([scenario], stack, tmp_path)
+    assert driver.judge() == [], driver.describe()
+    assert list(driver.provider.borrowed) == [repeat.name]
