@@ -105,6 +105,7 @@ class Provider:
         unguarded: The same for the alerts which say that it may have run twice.
         confirmed: The steps for which an operator has sent a `confirm`.
         answered_undos: The steps for which a compensation was told that it had succeeded.
+        last_undo_faults: For each step, the fault that its compensation's latest request met, if any.
         saga_ids: The ID of each saga that may have begun, by its name.
         step_names: The name of each step by its key, because an encrypted alert has no request.
         finished: For each unfinished saga, when an operator began to keep or undo it.
@@ -145,6 +146,7 @@ class Provider:
     unguarded: dict[str, set[str]] = field(default_factory=dict[str, set[str]])
     confirmed: set[str] = field(default_factory=set[str])
     answered_undos: set[str] = field(default_factory=set[str])
+    last_undo_faults: dict[str, str | None] = field(default_factory=dict[str, str | None])
     saga_ids: dict[str, str] = field(default_factory=dict[str, str])
     step_names: dict[str, str] = field(default_factory=dict[str, str])
     finished: dict[str, int] = field(default_factory=dict[str, int])
@@ -360,6 +362,8 @@ class Provider:
         if call.action == "remove" and call.step in self.left_to_operator:
             self.unwanted_undos.add(call.step)
         fault = self._take_fault(call)
+        if call.action == "remove":
+            self.last_undo_faults[call.step] = fault
         if fault is None:
             return change(call)
         if fault == "down until alert":

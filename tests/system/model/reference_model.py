@@ -126,7 +126,8 @@ def _may_be_listed(
     """The provider cannot see that a worker has lost a response, so an answered call can count as unanswered.
 
     That needs a further attempt which was not allowed to repeat the call. A `Tool` repeats it while it has attempts.
-    The automatic retry of a stuck step has only one, even if a conflict left the others unused.
+    The automatic retry of a stuck step has only one, even if a conflict left the others unused. An exception
+    group with a `Conflict` also ends the attempts, and unlike `Refused` does not account for an earlier call's work.
     """
     if not step.has_lookup:
         return False
@@ -140,7 +141,9 @@ def _may_be_listed(
         return is_dropped and effect.is_manual
     limit = TOOLS[step.kind].undo_retries.policy().maximum_attempts
     may_be_lost = has_ended and provider.had_outage and attempts > limit
-    return was_removed and (may_be_lost or (is_dropped and (attempts >= limit or was_stuck_again)))
+    was_cut_short = attempts > 1 and provider.last_undo_faults.get(step.name) == "exception group"
+    has_no_attempt_left = attempts >= limit or was_stuck_again or was_cut_short
+    return was_removed and (may_be_lost or (is_dropped and has_no_attempt_left))
 
 
 def find_unlisted_calls(provider: Provider, saga: SagaProgram, view: SagaView) -> Iterator[str]:

@@ -193,6 +193,12 @@ _OTHER_ACCOUNT = {"kind": "undoable", "provider": "other account"}
     [
         ({"undo_faults": ["lost response"] * 3}, "remove remove remove", 4, False, Rule.UNREPORTED),
         ({"undo_faults": ["lost response", "rejected"]}, "remove remove", 2, False, None),
+        ({"undo_faults": ["lost response", "rejected"]}, "remove remove", 2, True, Rule.WRONG_ALERT),
+        ({"undo_faults": ["lost response", "exception group"]}, "remove remove", 2, True, None),
+        ({"undo_faults": ["lost response", "exception group"]}, "remove remove", 2, False, Rule.UNREPORTED),
+        ({"undo_faults": ["lost response", "exception group"]}, "remove", 2, True, Rule.WRONG_ALERT),
+        ({"undo_faults": ["lost request", "exception group"]}, "remove remove", 2, True, Rule.WRONG_ALERT),
+        ({"undo_faults": ["exception group", "lost response"]}, "remove remove", 2, True, Rule.WRONG_ALERT),
         ({"undo_faults": ["error"]}, "remove", 4, True, Rule.WRONG_ALERT),
         ({}, "remove deploy", 4, True, None),
         ({}, "remove deploy", 3, True, Rule.WRONG_ALERT),

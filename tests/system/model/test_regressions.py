@@ -93,3 +93,21 @@ async def test_restart_does_not_commit_on_a_refunded_payment_that_a_lookup_found
     [driver] = await run_scenarios([scenario], stack, tmp_path)
     assert driver.judge() == [], driver.describe()
     assert list(driver.provider.borrowed) == [repeat.name]
+
+
+async def test_tool_whose_lost_undo_is_followed_by_an_exception_group_alerts(
+    stack: Description, tmp_path: Path
+) -> None:
+    """The lookup has failed once, so each undo attempt runs it first, and the second finds the effect gone."""
+    step = Step(
+        name="n1-a-0-0",
+        kind="checked",
+        faults=["lost response"],
+        lookup_faults=["lost response"],
+        undo_faults=["lost response", "exception group"],
+    )
+    saga = SagaProgram(name="n1-a-0", groups=[Group(kind="sequence", members=[step])], ending="failure")
+    scenario = Scenario(name="n1", first=Program(shape="one saga", layout="single", sagas=[saga]))
+    [driver] = await run_scenarios([scenario], stack, tmp_path)
+    assert driver.judge() == [], driver.describe()
+    assert len(driver.provider.unrepeated) == 1
