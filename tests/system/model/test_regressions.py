@@ -111,3 +111,31 @@ async def test_tool_whose_lost_undo_is_followed_by_an_exception_group_alerts(
     [driver] = await run_scenarios([scenario], stack, tmp_path)
     assert driver.judge() == [], driver.describe()
     assert len(driver.provider.unrepeated) == 1
+
+
+@pytest.mark.parametrize("decisions", [[0], [0, 2, 0]], ids=["keep", "reset again"])
+async def test_reset_during_the_undo_of_an_approved_step_leaves_the_saga_to_an_operator(
+    stack: Description, tmp_path: Path, decisions: list[int]
+) -> None:
+    """The reset comes while the pending effect is undone, which must precede the step's second call."""
+    pivot = Step(name="n01-a-0-0", kind="deduplicated", can_be_quick=False)
+    pending = Step(
+        name="n01-a-0-1",
+        kind="undoable",
+        provider="pending, no keys",
+        pending_reads=NEVER_CONFIRMED,
+        undo_faults=["lost response"],
+    )
+    groups = [Group(kind="sequence", members=[step]) for step in (pivot, pending)]
+    saga = SagaProgram(name="n01-a-0", groups=groups, ending="commit", pivot=pivot)
+    scenario = Scenario(
+        name="n01",
+        first=Program(shape="one saga", layout="single", sagas=[saga]),
+        interruption="reset",
+        at_call=3,
+        timing="after effect",
+        decisions=decisions,
+    )
+    [driver] = await run_scenarios([scenario], stack, tmp_path)
+    assert driver.judge() == [], driver.describe()
+    assert driver.disruptions["reset"] == 1

@@ -1,6 +1,7 @@
 """Plays a scenario with a pivot, until its saga is committed, undone or kept."""
 
 import asyncio
+import re
 from collections.abc import Iterator
 from datetime import datetime
 from typing import Any
@@ -10,6 +11,7 @@ from temporalio.client import Client
 
 from rescind import RecordState
 from rescind._core.approvals._payloads import REQUEST_APPROVAL_ACTIVITY, REQUEST_DECISION_ACTIVITY
+from rescind._core.contract._sentences import NOT_STARTED_MARK
 from rescind.ledger import SagaView
 from tests.support.exemptions import Exemption
 from tests.system.model.driver import Driver, Servers
@@ -78,6 +80,21 @@ def has_refused_undo(provider: Provider, view: SagaView) -> bool:
         was_refused = "error" in step.undo_faults and provider.calls["remove", name]
         was_incomplete = effect and not 0 < effect.confirmed_at <= provider.decided[name]
         if was_refused and was_incomplete and can_fail_in_part(step):
+            return True
+    return False
+
+
+def has_met_unfinished_undo(provider: Provider, view: SagaView) -> bool:
+    """Return whether the last run could not start an approved step, because an earlier run had begun to undo it.
+
+    That undo precedes the step's second call. It becomes stuck when the saga stops, so a further reset fails too.
+    """
+    report: Any = view.report or {"error": None}
+    for row in view.effects:
+        is_approved = not provider.unblocked.isdisjoint(find_step_names(row.request))
+        step = re.escape(row.key.rpartition("/")[2])
+        refusal = rf"{step}{NOT_STARTED_MARK}the effect is fenced[^(]*\(state: (undoing|stuck)\)"
+        if is_approved and re.search(refusal, str(report["error"])):
             return True
     return False
 
@@ -210,6 +227,8 @@ class PivotDriver(Driver):
             return True
         if has_refused_undo(self.provider, view):
             return True
+        if self._was_reset and has_met_unfinished_undo(self.provider, view):
+            return Exemption.INTERRUPTED_UNDO.excuse(self.scenario.name)
         is_unverified = has_unverified_rollback(self.provider, self._saga, view)
         return is_unverified and Exemption.UNVERIFIED_ROLLBACK.excuse(self.scenario.name)
 

@@ -9,6 +9,7 @@ from rescind import RecordState
 from rescind.reconciliation import Alert, OpenLine, Question, Severity
 from tests.system.model.oracle import Rule
 from tests.system.model.pivots.driver import (
+    has_met_unfinished_undo,
     has_refused_undo,
     has_run_without_undone_step,
     has_unverified_rollback,
@@ -222,3 +223,28 @@ async def test_slow_lookup_may_stop_the_block_only_if_a_remote_rollback_is_overd
         effects=[row], journal=journal, report={"steps": [{"step": "book#1", "state": case["reported"]}]}
     )
     assert has_unverified_rollback(provider, saga, view) == is_cause
+
+
+_FENCED = "{} was not started: the effect is fenced: it is being settled or undone (state: {})"
+
+
+@pytest.mark.parametrize(
+    ("error", "is_approved", "is_cause"),
+    [
+        (_FENCED.format("bill#1", "undoing"), True, True),
+        (_FENCED.format("bill#1", "stuck"), True, True),
+        (_FENCED.format("bill#1", "undoing"), False, False),
+        (_FENCED.format("bill#1", "undone"), True, False),
+        (_FENCED.format("bill#1", "applied"), True, False),
+        (_FENCED.format("bill#2", "undoing"), True, False),
+        ("bill#1 could not be undone (state: stuck)", True, False),
+        (None, True, False),
+    ],
+)
+def test_reset_may_stop_the_block_only_at_an_approved_step_whose_undo_is_unfinished(
+    error: str | None, is_approved: bool, is_cause: bool
+) -> None:
+    name = _STEPS["bill"].name
+    provider = Mock(unblocked={name} if is_approved else set())
+    view = Mock(effects=[Mock(key="run/bill#1", request={"step": name})], report=error and {"error": error})
+    assert has_met_unfinished_undo(provider, view) == is_cause
