@@ -120,7 +120,9 @@ class CallPlainActivity:
     @workflow.run
     async def run(self) -> str:
         retries = RetryPolicy(initial_interval=timedelta(milliseconds=50), backoff_coefficient=1)
-        timeout = timedelta(seconds=60)
+        timeout = timedelta(
+            seconds=5
+        )  # an attempt is lost if the server sends it to a worker that is stopping
         return await workflow.execute_activity(
             "make_thing", "a", start_to_close_timeout=timeout, retry_policy=retries
         )
@@ -204,7 +206,7 @@ async def test_first_attempt_on_a_newer_worker_is_left_for_an_older_one(
 
 @pytest.mark.parametrize(
     ("argument", "interval", "workers", "attempts"),
-    [("a", 0.01, 1, 5), ("a", 0.01, 2, 10), ({"request": {}, "key": "k", "undo_key": "u"}, 3600, 1, 1)],
+    [("a", 0.01, 1, 5), ("a", 0.01, 2, 10), ({"request": {}, "key": "k", "undo_key": "u"}, 0.01, 1, 5)],
 )
 async def test_direct_call_that_no_worker_runs_ends_with_the_advice(
     sagas: Sagas, argument: Any, interval: float, workers: int, attempts: int
