@@ -12,7 +12,6 @@ from temporalio import activity
 from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError
 
-from rescind._core.protocol._payloads import TOOL_ARGUMENT_STEP, ToolInput
 from rescind._core.worker._attempt import get_client
 from rescind._core.worker._existing_activities import fetch_last_failure
 from rescind._core.worker._failures import contract_broken_error
@@ -27,16 +26,15 @@ _ATTEMPTS_PER_WORKER = 5
 """If attempts go to workers at random, a single older worker misses all of them in fewer than 1% of calls."""
 
 
-async def build_direct_call_error(params: object) -> ApplicationError:
-    """Return the failure for the current attempt of a direct call, whose first argument is `params`."""
+async def build_direct_call_error() -> ApplicationError:
+    """Return the failure for the current attempt of a direct call."""
     info = activity.info()
-    has_tool_argument = isinstance(params, ToolInput) and params.step == TOOL_ARGUMENT_STEP
     message = f"{info.activity_type} belongs to a tool and was not run. {_ADVICE}"
     if await _may_have_run(info):
         return ApplicationError(
             f"{info.activity_type} belongs to a tool on this worker, so this attempt was not run. {_ADVICE}"
         )
-    if has_tool_argument or await _is_last_attempt(info):
+    if await _is_last_attempt(info):
         return contract_broken_error(message, state=None)
     return ApplicationError(message, type=_NEVER_RUN_TYPE)
 

@@ -112,7 +112,7 @@ class _OuterInbound(WrapperInterceptor):
     async def intercept(self, call: ExecuteActivityInput) -> Any:
         params = call.args[0] if call.args else None
         if _is_direct_tool_call(call.fn, params):
-            raise await build_direct_call_error(params)
+            raise await build_direct_call_error()
         current_ticket.set(Ticket())
         is_ours = isinstance(params, StepRef) or activity.info().activity_type.startswith("rescind.")
         with (
