@@ -12,6 +12,7 @@ import sys
 from collections import defaultdict
 from pathlib import Path
 
+from rescind.cli._init import init
 from tests.install.environments import ROOT, run_command
 from tests.support.sdk_limits import add_deadlock_limit
 
@@ -39,7 +40,7 @@ def write_files(page: str, folder: Path) -> None:
 
 def write_project(folder: Path) -> None:
     """Write the project of `rescind init` to a folder."""
-    subprocess.run([sys.executable, "-m", "rescind", "init", folder], check=True, capture_output=True)
+    init(folder)
 
 
 def replace_text(path: Path, old: str, new: str) -> None:
