@@ -1,7 +1,6 @@
 """The current example continues the sagas that a released one started, whichever steps a trip's input selects."""
 
 import uuid
-import zipfile
 from pathlib import Path
 
 import pytest
@@ -96,11 +95,8 @@ async def test_three_stories_of_the_last_release_finish_after_its_worker_is_kill
         calls = [await sandbox.calls(operation) for operation in ("crm.change", "payments.transfer")]
         return all(any(call["under_way"] for call in each) for each in calls)
 
-    library = tmp_path / "library"  # the git tool runs one of its files as a script
-    with zipfile.ZipFile(FOLDER / f"rescind-{release}.zip") as archive:
-        archive.extractall(library)
     released = environment | {"APPLICATION": str(FOLDER / release / "application.zip")}
-    async with run_worker("trips.py", "stories", released, library, tmp_path):
+    async with run_worker("trips.py", "stories", released, FOLDER / f"rescind-{release}.zip", tmp_path):
         deploying = await business.start("ProvisionEnvironment", deployment)
         await wait_for_approval_request(deploying)
         await sandbox.inject_fault("crm.change", "hang_after", calls=None)

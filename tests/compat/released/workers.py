@@ -1,10 +1,14 @@
 """Run workers of a released version, and create the sagas that a later version has to continue."""
 
 import asyncio
+import atexit
 import os
+import shutil
 import sys
+import tempfile
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -30,11 +34,25 @@ LEDGER_VERSIONS = {
 }
 
 
+@cache
+def _extract_once(archive: Path) -> Path:
+    """Return a folder with the archive's files.
+
+    Python cannot cache bytecode in an archive, and the git tool runs one of its files as a script.
+    """
+    folder = tempfile.mkdtemp(prefix=f"{archive.stem}-")
+    atexit.register(shutil.rmtree, folder, ignore_errors=True)
+    shutil.unpack_archive(archive, folder)
+    return Path(folder)
+
+
 @asynccontextmanager
 async def run_worker(
     script: str, queue: str, environment: dict[str, str], release: Path, cwd: Path | None = None
 ) -> AsyncGenerator[None]:
     """Run a worker script with the SDK from `release`, an archive or a checkout, and kill it on exit."""
+    if release.suffix == ".zip":
+        release = _extract_once(release)
     variables = os.environ | environment | {"PYTHONPATH": str(release)}
     with kill_on_exit(
         start([sys.executable, FOLDER / script, queue], variables, cwd=cwd or Path.cwd())
