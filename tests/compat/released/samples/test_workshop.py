@@ -2,9 +2,11 @@
 
 import json
 from collections.abc import Iterator
+from datetime import timedelta
 
 import pytest
 
+from rescind._core._timings import TIMINGS
 from rescind._core.ledger._search import SagaFilter, SagaSearch
 from rescind._operator._find_saga import get_short_name
 from rescind.cli._app import app
@@ -98,7 +100,7 @@ async def test_undo_uses_the_recorded_before_images_digests_conflicts_and_reason
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("is_current", [True, False])
 async def test_pinned_step_is_undone_by_its_recorded_version(
-    release: str, restore: Restore, shelves: dict[str, str], is_current: bool
+    release: str, restore: Restore, shelves: dict[str, str], is_current: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The new Temporal server does not know the run, so only the ledger has its task queue and version."""
     shelves.update(json.loads((FOLDER / release / "workshop_shelves.json").read_text()))
@@ -115,6 +117,8 @@ async def test_pinned_step_is_undone_by_its_recorded_version(
             async with run_workshop(address, dsn, is_versioned=True) as client:
                 if is_current:
                     await until(lambda: promote_version(client), within=120)
+                else:  # The undo first waits this long on the plain queue, which only a current version serves.
+                    monkeypatch.setattr(TIMINGS, "worker_wait", timedelta(seconds=20))
                 result = await invoke_async(app, "undo", saga.id, "--yes")
             assert result.code == 0, result
             (effect,) = (await ledger.show(saga.id)).effects
