@@ -13,7 +13,7 @@ _URL_SCHEME = re.compile(r"[a-z][a-z0-9+.-]*://", re.IGNORECASE)
 
 # A short number is a setting such as `STRIPE_FEE_PERCENT=2.9`, unless its name says that it is an address or a secret.
 _SHORT_NUMBER = re.compile(r"\d{1,5}(\.\d{1,5})?")
-_SENSITIVE_NUMBER = re.compile(r"(PORT|ID|PIN|KEY|TOKEN|SECRET|PASS|PASSWORD)$")
+_SENSITIVE_NUMBER = re.compile(r"(PORT|_ID|PIN|KEY|TOKEN|SECRET|PASS|PASSCODE|PASSWORD|PWD)$")
 
 # These are neither credentials nor addresses. A bucket is harmless only on AWS, whose endpoint is replaced.
 _HARMLESS_NAME = re.compile(

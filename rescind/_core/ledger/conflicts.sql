@@ -232,9 +232,18 @@ declare
     latest_turn bigint := 0;
     undoing_saga text;
 begin
+    if not is_declared_id(wanted) then  -- a step whose ID was only found has no fingerprint
+        e.fingerprint := null;
+        select (step).saga, coalesce(turn, (step).first_turn) into undoing_saga, latest_turn
+        from (select * from undone_equal_calls(e) order by turn desc limit 100) as latest
+        where (step).facts ->> 'found_id' = wanted and (step).key <> effect_key
+          and (step).restoration ->> 'grade' <> 'nothing' and split_part((step).saga, '/', 1) = split_part(saga_id, '/', 1)
+        order by 2 desc limit 1;
+        latest_turn := coalesce(latest_turn, 0);
+    end if;
     e.fingerprint := wanted;
     -- The path of a detected ID can be a resource with a long history, in which a new ID would be sought in vain.
-    if not is_declared_id(wanted) and not exists (select from undone_equal_calls(e)) then
+    if undoing_saga is null and not is_declared_id(wanted) and not exists (select from undone_equal_calls(e)) then
         if not exists (  -- a step that is being undone has the highest turn
             select from resource_use
             where e.resources is null and path = id_path(e.saga, e.digest, wanted) and is_cleared = false and not is_covered

@@ -200,7 +200,9 @@ async def test_confirmed_result_is_identified_by_the_tools_effect_id(stage: Stag
 
 
 @pytest.mark.parametrize("is_keyed", [False, True, None])
-async def test_confirmed_id_of_a_keyless_call_is_shared_with_an_equal_call(stage: Stage, is_keyed) -> None:
+async def test_confirmed_id_of_a_keyless_call_is_recorded_and_decides_no_conflict(
+    stage: Stage, is_keyed
+) -> None:
     async def pay(world: str, name: str) -> str: ...
 
     async def refund(payment: str) -> None: ...
@@ -223,7 +225,8 @@ async def test_confirmed_id_of_a_keyless_call_is_shared_with_an_equal_call(stage
 
     admission = await stage.ledger.undo_begin(sagas[0].at(1), ttl=1, whole=False)
 
-    assert admission.conflict == (sagas[1].id if is_keyed is False else None)
+    assert admission.conflict is None
+    assert ("found_id" in (admission.facts or {})) is (is_keyed is False)
 
 
 async def test_step_cannot_be_declared_absent_while_an_attempt_is_in_flight(stage: Stage) -> None:

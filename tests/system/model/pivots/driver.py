@@ -93,7 +93,7 @@ def has_met_unfinished_undo(provider: Provider, view: SagaView) -> bool:
     for row in view.effects:
         is_approved = not provider.unblocked.isdisjoint(find_step_names(row.request))
         step = re.escape(row.key.rpartition("/")[2])
-        refusal = rf"{step}{NOT_STARTED_MARK}the effect is fenced[^(]*\(state: (undoing|stuck)\)"
+        refusal = rf"(?<!\w){step}{NOT_STARTED_MARK}the effect is fenced[^(]*\(state: (undoing|stuck)\)"
         if is_approved and re.search(refusal, str(report["error"])):
             return True
     return False
