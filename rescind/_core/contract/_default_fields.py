@@ -1,4 +1,7 @@
-"""Finds the fields of a request that have their default value, which summaries omit. A step's origin stores them."""
+"""Compares a request's JSON with its declared types, without the cost of decoding it.
+
+A step's origin stores the fields that have their default value, which summaries omit.
+"""
 
 import dataclasses
 import functools
@@ -27,6 +30,33 @@ def find_default_fields(hint: Any, value: JsonValue, prefix: str = "") -> Iterat
             yield prefix + name
         elif type(member) is dict:
             yield from find_default_fields(field_hint, member, f"{prefix}{name}.")
+
+
+def has_only_declared_keys(hint: Any, value: JsonValue) -> bool:
+    """Return True if every key of the JSON, at any depth, is certainly the name of a field of its model or dataclass.
+
+    The result is also False for an object or array whose type this function does not follow, such as a union.
+    """
+    if type(value) is list:
+        item_hints = typing.get_args(hint) if typing.get_origin(hint) is list else ()
+        item_hint = item_hints[0] if item_hints else None
+        return all(has_only_declared_keys(item_hint, item) for item in value)
+    if type(value) is not dict:
+        return True
+    if not isinstance(hint, type):
+        return False
+    names, nested = _split_fields(hint)
+    if not value.keys() <= names:
+        return False
+    return all(has_only_declared_keys(field_hint, value.get(name)) for name, field_hint in nested)
+
+
+@functools.lru_cache(maxsize=1024)
+def _split_fields(cls: type[Any]) -> tuple[frozenset[str], list[tuple[str, Any]]]:
+    """Return the names of all fields, and the name and type of each that may hold an object or an array."""
+    fields = _list_fields(cls)
+    nested = [(name, hint) for name, hint, _ in fields if hint not in (str, int, float, bool)]
+    return frozenset(name for name, _, _ in fields), nested
 
 
 def _unwrap_optional(hint: Any) -> Any:

@@ -25,6 +25,7 @@ from pydantic import BaseModel, JsonValue
 from pydantic_core import to_json, to_jsonable_python
 
 from rescind._core.adapters._step_kind import get_step_kind
+from rescind._core.contract._default_fields import has_only_declared_keys
 from rescind._core.contract._errors import truncate_and_escape
 from rescind._core.contract._models import Call, Receipt
 from rescind._core.contract._sensitive import track_secrets
@@ -122,6 +123,8 @@ def find_false_renames(tool: AnyTool, request: JsonValue) -> tuple[str, ...]:
     if not _has_nested_values(request):
         return ()
     with suppress(Exception):  # the call itself reports an argument that cannot be decoded
+        if has_only_declared_keys(tool.request_type, request):  # this saves decoding a large argument again
+            return ()
         parsed = parse_stored_model(tool.request_type, request)
         arguments = get_step_kind(tool).decode_request(parsed)
         renames = {*_find_possible_renames(request, parsed), *_find_possible_renames(request, arguments)}

@@ -2,6 +2,7 @@
 
 from dataclasses import make_dataclass
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from pydantic import Field, create_model
@@ -60,6 +61,21 @@ def test_undo_gets_only_the_fields_that_the_call_set(currency: Any) -> None:
     upgraded = declare("pay_upgraded", hint, version=2, upgrade=lambda _, values: values)
     for release in (tool, upgraded):
         assert read(release, stored)["ada"][0].model_fields_set == {"amount"}
+
+
+@pytest.mark.parametrize(
+    "hint",
+    [model(currency=(str, "eur")), make_dataclass("Payment", [("amount", int), ("currency", str, "eur")])],
+)
+@pytest.mark.parametrize(("payment", "is_decoded"), [({"amount": 1}, False), (TYPO, True)])
+def test_request_is_decoded_again_only_if_it_has_an_unknown_key(
+    monkeypatch, hint, payment, is_decoded
+) -> None:
+    tool = declare(f"pay_{id(hint)}_{is_decoded}", list[hint])
+    parse = Mock(wraps=_tool_values.parse_stored_model)
+    monkeypatch.setattr(_tool_values, "parse_stored_model", parse)
+    renames = run(_tool_values.find_false_renames, tool, {"payment": [{"amount": 2}, payment]})
+    assert (parse.called, len(renames)) == (is_decoded, int(is_decoded))
 
 
 def test_origin_has_no_record_for_a_call_without_an_ignored_field() -> None:
