@@ -17,7 +17,7 @@ import threading
 import time
 from collections.abc import Generator, Iterator
 from contextlib import suppress
-from functools import cache
+from functools import cache, wraps
 from pathlib import Path
 from typing import IO
 
@@ -105,6 +105,7 @@ def pytest_configure() -> None:
     """Keep the log of every local server that this process starts. Most are in folders that go with the server."""
     wait_until_ready = Leashed.wait_until_ready
 
+    @wraps(wait_until_ready)  # a test compares its signature with the released one
     def keep_log_and_wait(server: Leashed, given_up: threading.Event) -> None:
         keep_log(server.service.log)
         wait_until_ready(server, given_up)
