@@ -33,7 +33,7 @@ def find_default_fields(hint: Any, value: JsonValue, prefix: str = "") -> Iterat
 
 
 def has_only_declared_keys(hint: Any, value: JsonValue) -> bool:
-    """Return True if every key of the JSON, at any depth, is certainly the name of a field of its model or dataclass.
+    """Return True if every key of the JSON, at any depth, is the name of a field of its declared model or dataclass.
 
     The result is also False for an object or array whose type this function does not follow, such as a union.
     """
