@@ -68,7 +68,7 @@ LOCK_RULES: dict[str, Rule] = {
         "as wanted, overlapping_locks(wanted) as l",
         "as wanted join overlapping_locks(wanted) as l on l.path = wanted",
     ),
-    "locks are released when the unwind begins": ("locks.sql", " or has_active_effects(this)", ""),
+    "locks are released when the unwind begins": ("locks.sql", " or needs_locks(this)", ""),
     "later writes are ignored": ("undo.sql", "conflict_saga := other_saga;", "conflict_saga := null;"),
 }
 
