@@ -1,8 +1,8 @@
 """Gives each program a log file, and keeps the logs of a failed test in `build/test-results/logs/`.
 
 A failure keeps its report and every log that has changed since the test's file began: those of its programs, those
-of the local servers, and each `*.log` below pytest's temporary folder.
-The files are written as soon as the test fails, so an interrupted run has them too.
+of the local servers, and each `*.log` below pytest's temporary folder. The files are written as soon as the test
+fails, so an interrupted run has them too.
 """
 
 import atexit

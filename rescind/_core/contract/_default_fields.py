@@ -52,7 +52,7 @@ def has_only_declared_keys(hint: Any, value: JsonValue) -> bool:
 
 
 @functools.lru_cache(maxsize=1024)
-def _split_fields(cls: type[Any]) -> tuple[frozenset[str], list[tuple[str, Any]]]:
+def _split_fields(cls: Any) -> tuple[frozenset[str], list[tuple[str, Any]]]:
     """Return the names of all fields, and the name and type of each that may hold an object or an array."""
     fields = _list_fields(cls)
     nested = [(name, hint) for name, hint, _ in fields if hint not in (str, int, float, bool)]
