@@ -21,7 +21,8 @@ def test_each_exemption_links_to_its_limit_and_is_used_by_a_judge() -> None:
     source = "".join(file.read_text("utf-8") for file in files if not file.name.startswith("test_"))
     assert set(re.findall(r"\bExemption\.([A-Z_]+)", source)) == set(Exemption.__members__)
     for exemption in Exemption:
-        path, _, anchor = exemption.location.partition("#")
+        location = exemption.link if exemption.link.endswith(".py") else f"docs/{exemption.link}"
+        path, _, anchor = location.partition("#")
         if path.endswith(".py"):  # a summary line alone explains no limit
             docstring = ast.get_docstring(ast.parse((ROOT / path).read_text("utf-8"))) or ""
             assert "\n\n" in docstring, exemption
