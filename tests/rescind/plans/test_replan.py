@@ -303,10 +303,10 @@ async def test_replan_cannot_use_pre_approval_that_only_the_first_plan_has(
     assert set(done.steps) == {"a", "d"}
 
 
-async def asked_people(handle: Handle, plans: Plans) -> str:
+async def asked_people(handle: Handle, plans: Plans, kept: tuple[str, ...] = ("a",)) -> str:
     """Wait until people are asked whether it may go on; answer with what the Web UI shows."""
     await People(handle).asked("go_on#1")
-    assert set(plans.world.things) == {"a"}  # kept, and nothing more is begun
+    assert set(plans.world.things) == set(kept)  # nothing more is begun
     details = await handle.query("__temporal_workflow_metadata")
     return str(details)
 
@@ -407,7 +407,7 @@ async def test_replan_repeats_a_write_that_the_model_keeps_and_a_person_approves
     plans.world.make("a", "wanted")  # otherwise the second call conflicts with the first
     model.answers = [{"steps": [plans.named("again", "a")]}] * 2
     handle = await agent.start(plans.make("first"), *await failing(plans), approved=False)
-    assert "this call repeats the finished step a" in await asked_people(handle, plans)
+    assert "this call repeats the finished step a" in await asked_people(handle, plans, ("first", "a"))
     await handle.execute_update("approve", {"step": "go_on#1", "who": "anna"})
     done = await handle.result()
     assert (set(done.steps), len(model.asked)) == ({"first", "a", "again"}, 2)
