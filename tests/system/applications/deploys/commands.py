@@ -1,6 +1,7 @@
 """A process that runs one `rescind` command for each connection, so that a release is imported only once."""
 
 import json
+from importlib.util import find_spec
 from socketserver import StreamRequestHandler, ThreadingTCPServer
 
 import pytest
@@ -17,9 +18,16 @@ class CommandHandler(StreamRequestHandler):
         self.wfile.write(json.dumps([result.code, result.out, result.err]).encode())
 
 
+def locate_in_release(name: str) -> str:
+    """Return a deadline's path in the release that this process runs. The alerts moved in 0.10.0."""
+    if find_spec("rescind._core.alerts"):
+        return name
+    return name.replace("alerts._facts", "reconciliation._alert_facts")
+
+
 if __name__ == "__main__":
     for name, value in LONG_DEADLINES.items():
-        pytest.MonkeyPatch().setattr(name, value)
+        pytest.MonkeyPatch().setattr(locate_in_release(name), value)
     with ThreadingTCPServer(("127.0.0.1", 0), CommandHandler) as server:
         print("listening on", server.server_address[1])  # noqa: T201 - signals readiness
         server.serve_forever()
