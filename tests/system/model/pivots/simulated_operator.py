@@ -149,7 +149,7 @@ class PivotOperator(Operator):
         if effect and not effect.is_complete:
             provider.complete(effect)
         provider.confirmed.add(step.name)
-        position = len(provider.log)
+        position = len(provider.log) + 1  # after every alert so far, even one that left no entry in the log
         result = (
             key if step.kind == "undoable" else "ok" if step.kind == "remote" else {"address": f"1:{key}"}
         )

@@ -1,7 +1,7 @@
 """The oracle for pivots rejects each kind of wrong history, and accepts the nearest correct one."""
 
 from datetime import UTC, datetime
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -15,6 +15,7 @@ from tests.system.model.pivots.driver import (
     has_unverified_rollback,
 )
 from tests.system.model.pivots.oracle import End, find_pivot_violations
+from tests.system.model.pivots.simulated_operator import PivotOperator
 from tests.system.model.provider import Provider, ProviderCall
 from tests.system.model.scenarios import Group, Program, SagaProgram, Scenario, Step
 
@@ -108,6 +109,29 @@ async def test_only_manual_work_that_is_listed_may_outlast_its_undo(
     provider = Provider(scenario, unrepeated={"k": {"0"}}, step_names={"k": _STEPS[listed].name})
     await provider.handle(ProviderCall(action="apply", step=_STEPS["mail"].name, key=key))
     assert {violation.rule for violation in find_pivot_violations(provider, saga, "undone")} == rules
+
+
+@pytest.mark.parametrize(("is_alert_first", "rules"), [(True, set()), (False, {Rule.WRONG_ALERT})])
+async def test_encrypted_alert_is_wrong_only_if_it_follows_the_manual_work(
+    is_alert_first: bool, rules: set[Rule]
+) -> None:
+    """An encrypted alert can arrive before the driver knows its step's name, and then leaves no entry in the log."""
+    step = Step(name="n1-a-0-2", kind="undoable", provider="keys")
+    groups = [Group(kind="sequence", members=[each]) for each in (_STEPS["ship"], step)]
+    saga = SagaProgram(name="n1-a-0", groups=groups, ending="commit", pivot=_STEPS["ship"])
+    provider = Provider(Scenario(name="n1", first=Program(shape="one saga", layout="single", sagas=[saga])))
+    operator = PivotOperator(Mock(get_workflow_handle=lambda _: AsyncMock()), provider, saga)
+    line = OpenLine(step="create#1", summary="create", how="", since=datetime.now(UTC), known="", to_do="")
+    alert = _build_alert("encrypted").model_copy(update={"effects": [line]})
+
+    await provider.handle(ProviderCall(action="apply", step=_STEPS["ship"].name, key="ship"))
+    if is_alert_first:
+        provider.receive_alert(alert)
+    await operator._confirm("n1", line.step, step, None)
+    if not is_alert_first:
+        provider.receive_alert(alert)
+    provider.step_names["n1/create#1"] = step.name
+    assert {violation.rule for violation in find_pivot_violations(provider, saga, None)} == rules
 
 
 _REFUSED = "the saga was not sealed: the applied effects in the ledger differ from those of this run"
