@@ -2,6 +2,7 @@
 
 import asyncio
 import uuid
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -20,6 +21,8 @@ pytestmark = pytest.mark.release
 
 HERE = Path(__file__).parent
 RELEASED = HERE / "rescind-0.1.0.zip"
+TASK_TIMEOUT = timedelta(seconds=5)
+"""The old worker drops a retried task that it cannot replay, and Temporal waits this long before it offers it again."""
 
 
 def list_items(folder: Path) -> list[str]:
@@ -27,7 +30,7 @@ def list_items(folder: Path) -> list[str]:
 
 
 async def wait_for_statuses(orders: list[WorkflowHandle[object, object]]) -> list[str]:
-    async with asyncio.timeout(60):
+    async with asyncio.timeout(150):
         await asyncio.gather(*(order.result() for order in orders), return_exceptions=True)
     return [(await order.describe()).status.name for order in orders]
 
@@ -44,7 +47,11 @@ async def test_workers_of_both_releases(
     async def start_orders(numbers: range) -> list[WorkflowHandle[object, object]]:
         orders = [
             await client.start_workflow(
-                "Order", args=[str(tmp_path), number], id=f"{queue}-{number}", task_queue=queue
+                "Order",
+                args=[str(tmp_path), number],
+                id=f"{queue}-{number}",
+                task_queue=queue,
+                task_timeout=TASK_TIMEOUT,
             )
             for number in numbers
         ]
