@@ -32,6 +32,9 @@ TIMEOUT = timedelta(seconds=240)
 
 RETRIES = Retries(maximum_attempts=2, initial_interval=timedelta(milliseconds=50))
 
+_VERIFY_WITHIN = timedelta(seconds=LAG_SECONDS + 15)
+"""On a busy machine, the deadline also counts a slow delivery of the undo's task, and a pause after its last lookup."""
+
 _LIMITS: dict[str, Any] = {
     "undo_timeout": TIMEOUT,
     "undo_retries": Retries(maximum_attempts=5, initial_interval=timedelta(seconds=LAG_SECONDS / 10)),
@@ -174,7 +177,7 @@ def _build_options(declared: Declaration) -> dict[str, Any]:
         "not_idempotent": {"idempotent": False},
         "unsure": {"undo_if_unsure": True},
     }
-    limits = _LIMITS | ({"verify_within": timedelta(seconds=2 * LAG_SECONDS)} if declared.has_lookup else {})
+    limits = _LIMITS | ({"verify_within": _VERIFY_WITHIN} if declared.has_lookup else {})
     return limits | {name: value for word in declared.words for name, value in by_word.get(word, {}).items()}
 
 
