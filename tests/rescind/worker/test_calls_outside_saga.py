@@ -120,9 +120,8 @@ class CallPlainActivity:
     @workflow.run
     async def run(self) -> str:
         retries = RetryPolicy(initial_interval=timedelta(milliseconds=50), backoff_coefficient=1)
-        timeout = timedelta(
-            seconds=5
-        )  # an attempt is lost if the server sends it to a worker that is stopping
+        # An attempt is lost if the server sends it to a worker that is stopping.
+        timeout = timedelta(seconds=2)
         return await workflow.execute_activity(
             "make_thing", "a", start_to_close_timeout=timeout, retry_policy=retries
         )

@@ -37,7 +37,8 @@ __all__ = ["long_deadlines"]
 
 
 @pytest.fixture(autouse=True)
-def settings(app: App) -> Iterator[None]:
+def settings(app: App, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    monkeypatch.setattr("rescind.cli._watch.POLL_SCHEDULE", ((15.0, 0.1),))
     with point_at(app.address, app.namespace, app.dsn):
         yield
 
