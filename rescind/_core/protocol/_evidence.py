@@ -82,7 +82,7 @@ class Facts:
         may_be_gone: The undo was escalated, was rejected or may have worked, or the lookup is declared authoritative.
         may_land: A request of the step may still take effect, because the provider's delay has not passed.
         may_have_duplicate: Another attempt may have had an effect of its own.
-        is_overdue: The time for verifying the compensation has passed.
+        is_overdue: The time for verifying the compensation had passed when the lookup began.
     """
 
     stage: Stage

@@ -111,7 +111,7 @@ class AttemptFacts:
             Until a call has returned, it is enough that its code mentions the key.
         repeat_delay: The seconds that must pass between an unknown outcome and the compensation's next call.
         may_land: A request of the step may still take effect, or its effect may still appear in the lookup.
-        is_overdue: The time for verifying the compensation has passed.
+        is_overdue: The time for verifying the compensation had passed when the lookup began.
     """
 
     is_explicit: bool = False

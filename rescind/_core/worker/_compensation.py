@@ -20,7 +20,7 @@ import functools
 import math
 import time
 from dataclasses import replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any, NoReturn
 
 from pydantic import JsonValue
@@ -111,6 +111,8 @@ class Compensation:
         self._is_explicit = calls.params.arguments is not None
         self._rejection: str | None = None
         self._admitted_at = time.monotonic()
+        # A slow lookup may describe the provider as it was at the start, so that time decides whether it is overdue.
+        self._verification_began_at = calls.now()
 
     def _find_guessed_lookup(self) -> str | None:
         """Return the lookup's checksum if it did not run before the call, on the guess that it searches by key."""
@@ -198,6 +200,7 @@ class Compensation:
 
     async def _verify(self, returned: ReturnedCompensation) -> Sighting:
         """Run the lookup after the compensation has returned."""
+        self._verification_began_at = self._calls.now()
         if not self._needs_verification():
             return NO_SIGHTING
         sighting = await self._calls.look_up(self._receipt.call, share=1)
@@ -335,7 +338,7 @@ class Compensation:
             sends_key=self._sends_key(),
             repeat_delay=repeat_delay,
             may_land=self._compute_absence_wait() > 0,
-            is_overdue=self._compute_verify_time_left() <= 0,
+            is_overdue=self._compute_verify_time_left(self._verification_began_at) <= 0,
         )
 
     def _collect_lookup_facts(self, sighting: Sighting, identity: str | None) -> LookupFacts:
@@ -709,13 +712,13 @@ class Compensation:
             return self._tool.verify_within.total_seconds()
         return max(TIMINGS.default_verify_seconds, self._tool.late_for.total_seconds())
 
-    def _compute_verify_time_left(self) -> float:
-        elapsed = (self._calls.now() - self._stored.undo.at).total_seconds() if self._stored.undo else 0
+    def _compute_verify_time_left(self, at: datetime) -> float:
+        elapsed = (at - self._stored.undo.at).total_seconds() if self._stored.undo else 0
         return self._verify_within - elapsed
 
     def _compute_verify_delay(self) -> timedelta:
         """Return a quarter of the time since the compensation returned, so a long verification takes few lookups."""
-        left = self._compute_verify_time_left()
+        left = self._compute_verify_time_left(self._calls.now())
         elapsed = self._verify_within - left
         seconds = min(elapsed / 4, TIMINGS.max_verify_poll_seconds, left)
         return timedelta(seconds=max(seconds, TIMINGS.min_verify_poll_seconds))

@@ -16,7 +16,9 @@ from tests.rescind.ledger.script import check_rule, read_rules
 from tests.rescind.recovery.staged import install_ledger
 from tests.rescind.worker.script import Clock, WorkerScript
 
-TIMED_MODULES = "compensation existing_activities forward forward_state lookup runtime threads tool_values"
+TIMED_MODULES = (
+    "compensation existing_activities forward forward_state lookup runtime threads tool_values undo_calls"
+)
 
 
 async def keep_notice(runtime, _step, text):
