@@ -319,14 +319,15 @@ def _iter_blocking_calls(function: FunctionType, seen: set[FunctionType]) -> Ite
     if function in seen:
         return
     seen.add(function)
-    for name, attributes in _iter_global_references(function.__code__):
+    references, imported_modules = _scan_code(function.__code__)
+    for name, attributes in references:
         value = function.__globals__.get(name)
         if isinstance(value, FunctionType) and value.__module__ == function.__module__ and not attributes:
             if not inspect.iscoroutinefunction(value):
                 yield from _iter_blocking_calls(value, seen)
         elif (path := _get_name_if_blocking(value, attributes)) is not None:
             yield path
-    for module in _iter_imported_modules(function.__code__):
+    for module in imported_modules:
         if module.split(".")[0] in _BLOCKING_PACKAGES:
             yield module
 
@@ -343,6 +344,16 @@ def _get_name_if_blocking(value: Any, attributes: tuple[str, ...]) -> str | None
         return None
     blocks = path in _BLOCKING_FUNCTIONS or path.split(".")[0] in _BLOCKING_PACKAGES
     return path if blocks else None
+
+
+@functools.lru_cache(maxsize=1024)
+def _scan_code(code: CodeType) -> tuple[tuple[tuple[str, tuple[str, ...]], ...], tuple[str, ...]]:
+    """Return the code's global references and its imports.
+
+    Disassembling is slow, and every `undoable` activity has the same wrappers. The names are still resolved on each
+    check, because a module's globals can change.
+    """
+    return tuple(_iter_global_references(code)), tuple(_iter_imported_modules(code))
 
 
 def _iter_global_references(code: CodeType) -> Iterator[tuple[str, tuple[str, ...]]]:

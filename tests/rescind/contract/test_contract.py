@@ -1,5 +1,6 @@
 """The contract of a tool: each mistake is refused when the tool is declared, in words that say what to write."""
 
+import asyncio
 from collections.abc import Callable
 from datetime import timedelta
 from functools import partial
@@ -337,6 +338,12 @@ def test_async_activity_using_blocking_client_is_rejected(forward: Callable[...,
         f"forward: the async activity uses {used}, which blocks the worker's event loop; to run it in a thread, use "
         "`def` with @activity.defn(no_thread_cancel_exception=True)"
     ]
+
+
+def test_each_declaration_checks_what_a_name_refers_to_at_that_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert refusal(sound=IRREVERSIBLE, forward=wall.sleeping)
+    monkeypatch.setattr(wall, "time", asyncio)
+    assert declare(sound=IRREVERSIBLE, forward=wall.sleeping).risk is Risk.HIGH
 
 
 def test_async_activity_may_use_blocking_package_exception_and_constant() -> None:
