@@ -212,8 +212,8 @@ class Script:
             names = [next((getattr(v, n) for n in ("key", "id", "saga") if hasattr(v, n)), v) for v in value]
             return f"[{','.join(map(self._format, names))}]"
         if isinstance(value, str):
-            found = re.fullmatch(rf"(?:\w+/)?{self.namespace}([A-Z])/run([^/]*)(?:/(.+))?", value)
-            return (found[3] or found[1] + found[2]) if found else value
+            found = re.fullmatch(r"(?:\w+/)?(\w{32})([A-Z])/run([^/]*)(?:/(.+))?", value)
+            return (found[4] or found[2] + found[3]) if found and found[1] == self.namespace else value
         return str(round(value / HOUR) if isinstance(value, float) else value).lower()
 
     def _get_id(self, name: str) -> str:
