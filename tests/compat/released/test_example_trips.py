@@ -9,8 +9,7 @@ from temporalio.client import Client
 from tests.compat.discovery import ROOT
 from tests.compat.released.compare import FOLDER, list_releases, parse_version
 from tests.compat.released.workers import create_environment, run_worker, wait_for_approval_request
-from tests.rescind.ledger.conftest import server
-from tests.rescind.ledger.postgres import Server
+from tests.rescind.ledger.postgres import Server, define_server
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.sagas import Sagas, until
 from tests.rescind.tools.fake_providers import FakeProviders
@@ -26,7 +25,9 @@ from tests.workflows.business import (
 from tests.workflows.conftest import sandbox
 from tests.workflows.test_book_trip import count_payments
 
-__all__ = ["sandbox", "server"]
+__all__ = ["sandbox"]
+
+server = define_server("module")
 
 pytestmark = [pytest.mark.release, pytest.mark.timeout(600)]
 

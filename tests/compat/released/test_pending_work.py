@@ -22,12 +22,11 @@ from tests.compat.released.workers import (
     start_saga,
     wait_for_approval_request,
 )
-from tests.rescind.ledger.conftest import server
-from tests.rescind.ledger.postgres import Server
+from tests.rescind.ledger.postgres import Server, define_server
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.sagas import until
 
-__all__ = ["server"]
+server = define_server("module")
 
 pytestmark = pytest.mark.release
 

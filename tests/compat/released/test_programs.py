@@ -38,14 +38,15 @@ from tests.docs.test_database_samples import CHECK_TENANTS
 from tests.docs.test_existing_application_page import CONFTEST, assert_passes
 from tests.docs.test_scenarios import assert_scenarios_pass
 from tests.docs.test_webhooks_page import assert_responses
-from tests.rescind.ledger.conftest import server
-from tests.rescind.ledger.postgres import Server
+from tests.rescind.ledger.postgres import Server, define_server
 from tests.rescind.sagas import until
 from tests.support.forked import kill_on_exit, read_until, start
 from tests.support.polling import wait_until
 from tests.support.stack_fixture import server_binary_variables
 
-__all__ = ["project", "server"]
+__all__ = ["project"]
+
+server = define_server("module")
 
 pytestmark = pytest.mark.release
 

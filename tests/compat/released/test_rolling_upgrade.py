@@ -21,14 +21,13 @@ from tests.compat.discovery import ROOT
 from tests.compat.released.compare import FOLDER
 from tests.compat.released.workers import LEDGER_VERSIONS, QUEUE, create_environment, run_worker
 from tests.rescind.encryption.vault import make_keys
-from tests.rescind.ledger.conftest import server
-from tests.rescind.ledger.postgres import Server
+from tests.rescind.ledger.postgres import Server, define_server
 from tests.rescind.namespaces import client_with_sweeper, new_namespace
 from tests.rescind.sagas import eventually, until
 from tests.support.forked import CommandResult, run
 from tests.system.operations.deployment import reset_and_fail
 
-__all__ = ["server"]
+server = define_server("module")
 
 pytestmark = [pytest.mark.release, pytest.mark.timeout(400)]
 

@@ -11,11 +11,10 @@ from temporalio.client import Client, WorkflowHandle
 from rescind.ledger import Ledger, install
 from tests.compat.released.workers import run_worker
 from tests.rescind.ledger import version_3
-from tests.rescind.ledger.conftest import server
-from tests.rescind.ledger.postgres import Server
+from tests.rescind.ledger.postgres import Server, define_server
 from tests.rescind.sagas import eventually
 
-__all__ = ["server"]
+server = define_server("module")
 
 pytestmark = pytest.mark.release
 

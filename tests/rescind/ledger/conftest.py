@@ -1,31 +1,18 @@
 """One PostgreSQL server and one installed ledger, which the tests share. They need no other service."""
 
 import socket
-import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import ExitStack
 from itertools import count
-from pathlib import Path
 
 import psycopg
 import pytest
 
 from rescind.ledger import EffectAddress, Ledger, install
-from tests.rescind.ledger.postgres import Server
-from tests.support.memory_folder import create_memory_folder
+from tests.rescind.ledger.postgres import Server, define_server
 
 _numbers = count()
 
-
-@pytest.fixture(scope="session")
-def server() -> Iterator[Server]:
-    with create_memory_folder() as folder, ExitStack() as cleanup:
-        Path(folder).chmod(0o711)  # root runs the server under another account
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(tempfile, "tempdir", folder)
-            started = cleanup.enter_context(Server())
-        started.create_shared_roles()
-        yield started
+server = define_server("session")
 
 
 @pytest.fixture(scope="session")

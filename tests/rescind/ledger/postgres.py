@@ -1,10 +1,16 @@
 """A temporary PostgreSQL server that tests can stop and restart."""
 
-from contextlib import suppress
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any, Literal
 
 import psycopg
+import pytest
 
 from rescind_dev._temporary import TemporaryPostgres
+from tests.support.memory_folder import create_memory_folder
 
 
 class Server(TemporaryPostgres):
@@ -34,3 +40,21 @@ class Server(TemporaryPostgres):
         """Drop a database, disconnecting its clients."""
         with psycopg.connect(self.dsn(), autocommit=True) as connection:
             connection.execute(f'drop database "{name}" with (force)'.encode())
+
+
+def define_server(scope: Literal["module", "session"]) -> Any:
+    """Return a fixture of a running server, whose data stays in memory until the scope ends.
+
+    pytest starts one for each file that defines or imports the fixture, so a test file should choose `module`.
+    """
+
+    def server() -> Iterator[Server]:
+        with create_memory_folder() as folder, ExitStack() as cleanup:
+            Path(folder).chmod(0o711)  # root runs the server under another account
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr(tempfile, "tempdir", folder)
+                started = cleanup.enter_context(Server())
+            started.create_shared_roles()
+            yield started
+
+    return pytest.fixture(server, scope=scope)
