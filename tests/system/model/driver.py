@@ -445,6 +445,11 @@ class Driver:
         is_ended_by_server = isinstance(error, TerminatedError | WorkflowTimeoutError)
         if is_outcome or not (is_ended_by_server or may_follow_commit):
             return classify_failure(error)
+        # Only an operator undoes a saga whose workflow has completed, even if a reset of that workflow is stopped.
+        has_committed = saga.name in self.provider.reported_commits - self.provider.operator_undos.keys()
+        was_stopped = is_ended_by_server or isinstance(error, CancelledError)
+        if self.scenario.late_reset and has_committed and was_stopped and not saga.is_final:
+            return "committed"
         was_still_running = self._terminated_at is not None and any(
             effect.call.step in saga.kept_steps and effect.applied_at > self._terminated_at
             for effect in self.provider.effects

@@ -14,6 +14,7 @@ from tests.system.model.scenarios import (
     Scenario,
     Step,
     UndoFault,
+    Work,
 )
 
 pytestmark = [pytest.mark.release, pytest.mark.timeout(600)]
@@ -139,3 +140,27 @@ async def test_reset_during_the_undo_of_an_approved_step_leaves_the_saga_to_an_o
     [driver] = await run_scenarios([scenario], stack, tmp_path)
     assert driver.judge() == [], driver.describe()
     assert driver.disruptions["reset"] == 1
+
+
+@pytest.mark.parametrize("interruption", ["terminate", "cancel"])
+async def test_saga_stays_committed_if_a_reset_of_its_completed_workflow_is_stopped(
+    stack: Description, tmp_path: Path, interruption
+) -> None:
+    """The third call is the reset run's activity after the block, because the step returns its stored result."""
+    saga = SagaProgram(
+        name="n1-a-0",
+        groups=[Group(kind="sequence", members=[Step(name="n1-a-0-0", kind="tool")])],
+        ending="commit",
+        after_block=[Work(name="n1-a-0-w1", kind="activity")],
+    )
+    scenario = Scenario(
+        name="n1",
+        first=Program(shape="one saga", layout="single", sagas=[saga]),
+        late_reset="after close",
+        interruption=interruption,
+        at_call=3,
+    )
+    [driver] = await run_scenarios([scenario], stack, tmp_path)
+    assert driver.judge() == [], driver.describe()
+    assert (driver.disruptions["reset after close"], driver.disruptions[interruption]) == (1, 1)
+    assert [effect.removed_at for effect in driver.provider.effects] == [None]
