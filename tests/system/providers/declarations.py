@@ -33,7 +33,7 @@ TIMEOUT = timedelta(seconds=240)
 RETRIES = Retries(maximum_attempts=2, initial_interval=timedelta(milliseconds=50))
 
 _VERIFY_WITHIN = timedelta(seconds=LAG_SECONDS + 15)
-"""On a busy machine, the deadline also counts a slow delivery of the undo's task, and a pause after its last lookup."""
+"""On a busy machine, the deadline also counts a slow delivery of the undo's task."""
 
 _LIMITS: dict[str, Any] = {
     "undo_timeout": TIMEOUT,
