@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import pytest
+from temporalio.client import WorkflowExecutionStatus
 
 from embedded import Description
 from tests.system.model.deployment import run_scenarios
@@ -142,9 +143,13 @@ async def test_reset_during_the_undo_of_an_approved_step_leaves_the_saga_to_an_o
     assert driver.disruptions["reset"] == 1
 
 
-@pytest.mark.parametrize("interruption", ["terminate", "cancel"])
+@pytest.mark.parametrize(
+    ("interruption", "status"),
+    [("terminate", WorkflowExecutionStatus.TERMINATED), ("cancel", WorkflowExecutionStatus.CANCELED)],
+    ids=["terminate", "cancel"],
+)
 async def test_saga_stays_committed_if_a_reset_of_its_completed_workflow_is_stopped(
-    stack: Description, tmp_path: Path, interruption
+    stack: Description, tmp_path: Path, interruption, status
 ) -> None:
     """The third call is the reset run's activity after the block, because the step returns its stored result."""
     saga = SagaProgram(
@@ -155,7 +160,7 @@ async def test_saga_stays_committed_if_a_reset_of_its_completed_workflow_is_stop
     )
     scenario = Scenario(
         name="n1",
-        first=Program(shape="one saga", layout="single", sagas=[saga]),
+        first=Program(shape="one saga", layout="single", sagas=[saga], catches_failures=False),
         late_reset="after close",
         interruption=interruption,
         at_call=3,
@@ -164,3 +169,4 @@ async def test_saga_stays_committed_if_a_reset_of_its_completed_workflow_is_stop
     assert driver.judge() == [], driver.describe()
     assert (driver.disruptions["reset after close"], driver.disruptions[interruption]) == (1, 1)
     assert [effect.removed_at for effect in driver.provider.effects] == [None]
+    assert (await driver._first.describe()).status is status
