@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 import psycopg
 from psycopg import sql
 
-LAST_RELEASE = "0360d610"
+LAST_RELEASE = "c0a8828a"
 CHECKOUT = Path(__file__).resolve().parents[1]
 
 
