@@ -73,9 +73,12 @@ def record_examples(folder: Path) -> None:
             "PYTHONUNBUFFERED": "1",
             "RESCIND_SWEEP_EVERY": "0",
             "RESCIND_CHAT_WEBHOOKS": add_revoked_webhook(variables),
+            "RESCIND_ECS_SECURITY_GROUPS": "sg-recorded",
+            "RESCIND_ECS_EXECUTION_ROLE": "arn:aws:iam::123456789012:role/recorded",
         }
         install(variables["RESCIND_LEDGER_ADMIN_DSN"], workers=[LEDGER_LOGIN])
-        command = [sys.executable, "worker.py"]
+        # A worker that cannot find the stack takes its ECS for a real one, and drops the fake's subnet.
+        command = [sys.executable, "worker.py", f"--directory={directory}"]
         with kill_on_exit(start(command, variables, cwd=Path.cwd())) as worker:
             read_until(worker, "polls the task queue")
             asyncio.run(_run_examples(variables, folder))

@@ -11,12 +11,12 @@ from activities.crm.status import StatusBefore
 from embedded import Description
 from embedded.moved_ports import map_moved_systems, remember_ports
 from rescind.ledger import EffectView, Ledger, verify_export
-from rescind.tools._deployment import DeploymentBeforeImage
+from rescind.tools.ecs._fargate import ServiceBeforeImage
 from rescind.tools.git.branch import NoBranch
 from rescind.tools.s3._object_snapshot import ObjectBeforeImage
 from rescind.tools.s3.bucket import NoBucket
 from rescind.tools.stripe.invoice import Begun
-from tests.compat.released.compare import FOLDER, find_breaks, list_releases
+from tests.compat.released.compare import FOLDER, find_breaks, list_releases, parse_version
 from tests.compat.released.samples import TEST_KEYS, read_compressed, read_ledger
 from tests.compat.released.samples.conftest import Restore
 
@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.ci, pytest.mark.parametrize("release", list_releases("
 BEFORE_IMAGES = {
     "billing.create_invoice": Begun,
     "crm.set_status": StatusBefore,
-    "ecs.deploy": DeploymentBeforeImage,
+    "ecs.deploy": ServiceBeforeImage,
     "git.create_branch": NoBranch,
     "s3.create_bucket": NoBucket,
     "s3.put_object": ObjectBeforeImage,
@@ -71,6 +71,17 @@ async def test_bundled_tools_accept_their_stored_requests_results_and_before_ima
             if stored:
                 parsed = model.model_validate_json(json.dumps(stored))
                 assert parsed.model_fields_set == set(stored), effect.tool
+
+
+async def test_new_fargate_service_keeps_its_recorded_defaults(release: str, restore: Restore) -> None:
+    """Releases before 0.10.0 recorded none."""
+    effects = await list_effects(restore("example"))
+    images = [effect.before for effect in effects if effect.tool == "ecs.deploy"]
+    assert images
+    for stored in images:
+        defaults = ServiceBeforeImage.model_validate(stored).model_dump(mode="json")["defaults"]
+        assert defaults == stored.get("defaults")
+        assert bool(defaults and all(defaults.values())) is (parse_version(release) >= (0, 10))
 
 
 async def test_former_ports_lead_from_the_recorded_systems_to_the_current_stack(
