@@ -31,6 +31,7 @@ from tests.compat.released.samples.record_cinema import CinemaSession
 from tests.compat.released.samples.record_examples import record_examples
 from tests.compat.released.samples.record_ferry import FerrySession
 from tests.compat.released.samples.record_gallery import record_gallery
+from tests.compat.released.samples.record_garage import GarageSession
 from tests.compat.released.samples.record_migration import record_migration
 from tests.compat.released.samples.record_pantry import record_pantry
 from tests.compat.released.samples.record_workshop import record_workshop
@@ -125,6 +126,7 @@ def record_release(folder: Path) -> None:
         "alert_webhook.json": record_alerts,
         "cinema_ledger.sql.gz": CinemaSession.record,
         "fake_services.zip": archive_fake_services,
+        "garage_ledger.sql.gz": GarageSession.record,
     }
     for name, record in samples.items():
         if not (folder / name).exists():

@@ -13,6 +13,7 @@ the current code.
 | `ferry_*` | The same for `ferry.py`, which uses what 0.6.0 added, without an export |
 | `auction_*` | The same for `auction.py`, which uses what 0.7.0 added |
 | `cinema_*` | The same for `cinema.py`, and the memo, sweep result and agent's notes that 0.9.0 added |
+| `garage_*` | The same for `garage.py`, with the step facts, last looks and replans that 0.10.0 added |
 | `fake_services.zip` | The package `embedded`, with which `test_data_folders.py` creates a data folder of `make up` |
 | `example_ledger.sql.gz`, `former-ports.json` | The examples' ledger with its before-images, and the stack's ports |
 | `*_views.json.gz` | What the release itself read from each ledger |
@@ -22,7 +23,8 @@ the current code.
 | `mcp_histories.json.gz` | That backend's runs of `rescind.McpInspect` |
 
 Release 0.3.0 has no workshop, views, example ledger or MCP histories. The pantry begins with 0.5.0, the ferry with
-0.6.0, the auction with 0.7.0, the alerts with 0.8.0, and the cinema and the fake services with 0.9.0.
+0.6.0, the auction with 0.7.0, the alerts with 0.8.0, the cinema and the fake services with 0.9.0, and the garage with
+0.10.0.
 """
 
 import base64

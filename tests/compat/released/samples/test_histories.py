@@ -17,6 +17,7 @@ from tests.compat.released.samples.auction import SellLot
 from tests.compat.released.samples.cinema import HOLD, Admit
 from tests.compat.released.samples.ferry import Cross
 from tests.compat.released.samples.gallery import PAINT, Exhibit
+from tests.compat.released.samples.garage import MOVE, Park
 from tests.compat.released.samples.pantry import Cook
 from tests.compat.released.samples.workshop import REPRICE, Framing
 from tests.support.sdk_limits import long_deadlock_limit
@@ -30,6 +31,7 @@ PLUGIN_OPTIONS: dict[str, dict[str, Any]] = {
     "ferry": {"quick_steps": True},
     "auction": {},
     "cinema": {"tools": [HOLD]},
+    "garage": {"tools": [MOVE]},
     "mcp": {"keys": TEST_KEYS},
 }
 LAST_RELEASE = list_releases("gallery_histories.json.gz")[-1]
@@ -67,6 +69,7 @@ async def test_recorded_histories_replay(release: str, session: str) -> None:
         "Cross": Cross,
         "SellLot": SellLot,
         "Admit": Admit,
+        "Park": Park,
     }
     workflows = [classes[name] for name in list_workflow_types(release, session)]
     plugin = RescindPlugin(**PLUGIN_OPTIONS[session], ledger="dbname=never_opened")
