@@ -1,4 +1,4 @@
-"""The agents and the plan from the manual of 0.9.0 run as that manual told its readers to run them."""
+"""The agents and the plan from the released manuals run as those told their readers to run them."""
 
 import shutil
 import sys
@@ -46,9 +46,9 @@ AGENTS = {  # The import and the plugin that each workflow's worker needs, and i
 FAILED = report_outcome(success=False, summary="Sold out.")
 
 
-@pytest.fixture
-def folder(tmp_path: Path) -> Path:
-    return shutil.copytree(PROGRAMS / "agents_0_9", tmp_path / "agents")
+@pytest.fixture(params=["agents_0_9", "agents_0_10"])
+def folder(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
+    return shutil.copytree(PROGRAMS / request.param, tmp_path / "agents")
 
 
 def select_agent(folder: Path, module: str, framework: tuple[str, str]) -> None:
