@@ -30,11 +30,13 @@ _MAX_KEPT_BYTES = 20 * 2**20
 _POLL_SECONDS = 0.01
 _FILE_STARTED_AT = pytest.StashKey[float]()
 _NUMBERS = itertools.count(1)
+# Read on import, because a server fixture redirects it to a folder that ends with its test file.
+_TEMPORARY_ROOT = tempfile.gettempdir()
 
 
 @cache
 def _get_folder() -> Path:
-    folder = tempfile.mkdtemp(prefix="rescind-test-logs-")
+    folder = tempfile.mkdtemp(prefix="rescind-test-logs-", dir=_TEMPORARY_ROOT)
     owner = os.getpid()
     atexit.register(lambda: os.getpid() == owner and shutil.rmtree(folder, ignore_errors=True))
     return Path(folder)
