@@ -443,6 +443,12 @@ def count_accepted_arguments(function: AnyFunction) -> range:
     return _count_positional(_read_parameters(function, follow_wrapped=True))
 
 
+def list_positional_names(function: AnyFunction) -> list[str]:
+    """Return the names of a function's positional parameters."""
+    items = _read_parameters(function, follow_wrapped=True)
+    return [item.name for item in items if item.kind <= item.POSITIONAL_OR_KEYWORD]
+
+
 def can_take_arguments(function: AnyFunction, counts: range) -> bool:
     """Return whether a function can be called with one of these numbers of positional arguments.
 
