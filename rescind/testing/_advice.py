@@ -9,6 +9,7 @@ from rescind._core.contract._models import Repeat
 from rescind._core.contract._tool import AnyTool
 
 _NARROW_UNDO = "make the compensation remove only what its own call wrote"
+_RAISE = "Check the response's status, as with `raise_for_status()`, and let the error propagate"
 _SEARCH_BY_KEY = "make the lookup search by the idempotency key"
 
 
@@ -26,6 +27,11 @@ def explain_duplicate(tool: AnyTool) -> str:
         return (
             "`repeat=Repeat.DEDUPLICATED` is false. Send `call.key` to the provider as its idempotency key, or "
             "remove the option and declare a lookup"
+        )
+    if get_step_kind(tool).is_idempotence_unknown:
+        return (
+            "`idempotent` is omitted, so the call was repeated. Send the idempotency key to the provider and declare "
+            "`idempotent=True`, or declare `idempotent=False` and a lookup"
         )
     if tool.lookup:
         return "`idempotent=True` is false. Send the idempotency key to the provider, or declare `idempotent=False`"
@@ -56,6 +62,28 @@ def explain_missed_effect(tool: AnyTool) -> str:
     )
 
 
+def explain_undeclared_write() -> str:
+    """Advise on an activity that changed the external state, but is not a step."""
+    return (
+        "Nothing undoes this call, because it is not a step. Declare it with `undoable(..., undo=...)` and call it "
+        "inside the `Saga` block. If its effect may remain, list it in `leftovers=`"
+    )
+
+
+def explain_awaited_approval() -> str:
+    """Advise on a run without faults that waits for the approval of a step."""
+    return (
+        "If the step is the saga's point of no return, name it in `Saga(pivot=...)`. If it needs no approver, list it "
+        "in `Saga(approved=[...])`. Otherwise pass `check_saga` a function that approves it, as `people=`"
+    )
+
+
+def recognizes_declines(tool: AnyTool | None) -> bool:
+    """Return whether an activity has a classifier or `failed_if`, neither of which knows an injected error."""
+    adapter = tool and get_adapter(tool)
+    return bool(adapter and (adapter.declared.classifier or adapter.declared.failed_if))
+
+
 def explain_undeclared_failure() -> str:
     """Advise on a step that is in doubt after a permanent failure."""
     return (
@@ -73,6 +101,98 @@ def explain_unrepeated_undo(tool: AnyTool | None) -> str:
         "write and the lookup is always current"
     )
     return get_step_kind(tool).note_exclusions(tool, advice) if tool else advice
+
+
+def explain_ineffective_undo() -> str:
+    """Advise on a compensation that returned, and left its step's effect or a part of it."""
+    return (
+        "The compensation returned, but this remains. Make it undo all of the call's work, check its response, and "
+        "send its own idempotency key instead of the call's"
+    )
+
+
+def explain_repeated_undo() -> str:
+    """Advise on a compensation that left a change of its own after its response was lost."""
+    return (
+        "The compensation was repeated after its response was lost. Send `idempotency_key()` with its request, or make "
+        "it undo only what remains"
+    )
+
+
+def explain_broken_undo(step: str, error: str, *, is_unconfirmed: bool) -> str:
+    """Advise on a compensation that is retried in vain. `is_unconfirmed` means that it returned."""
+    first_line = error.partition("\n")[0].removesuffix(".")
+    advice = f"The undo of {step} does not succeed: {first_line}"
+    if not is_unconfirmed:
+        return advice
+    return (
+        f"{advice}. Make the lookup return None for an effect that was undone, such as a refunded payment, and check "
+        "that the compensation undoes it. If the provider only needs longer, raise `verify_within` and `patience`"
+    )
+
+
+def explain_false_decline(tool: AnyTool) -> str:
+    """Advise on a step that took a lost response for proof that nothing happened."""
+    kind = get_step_kind(tool)
+    problem = (
+        "The error counted as a decline, but a 5xx response, a timeout or a lost connection does not prove that "
+        "nothing happened"
+    )
+    if kind.catch_alls:
+        names = ", ".join(sorted(kind.catch_alls))
+        return f"{problem}. Do not list {names}, and {kind.format_replacement(tool, kind.catch_alls)}"
+    if not _is_activity(tool):
+        return f"{problem}. {_RAISE}. Raise `Refused` or `NothingHappened` only if the provider has declined"
+    return f"{problem}. {_RAISE}. Let `rejected`, `refused`, `failed_if` and the classifier match only real declines"
+
+
+def explain_several_writes() -> str:
+    """Advise on a call that failed between two of its requests."""
+    return (
+        "The call failed after part of its work. Make one write per step. Otherwise make each write safe to repeat, "
+        "keep the errors of later requests from the classifier, `rejected` and `Refused`, and make the lookup return "
+        "`Applied(result=..., partial=True)` unless all writes exist"
+    )
+
+
+def explain_client_retry() -> str:
+    """Advise on a client that resent a write which the provider had applied."""
+    return (
+        "The call sent the request again by itself, which Rescind cannot see. Turn off the client's own retries, or "
+        "send the step's idempotency key with every copy"
+    )
+
+
+def explain_wrong_recovered_result() -> str:
+    """Advise on a step that recovered from a lost response with a result that its compensation cannot use."""
+    return (
+        "After the lost response, the retry or the lookup gave another result than the first call, so the undo missed "
+        "the effect. Make both return what that call would have returned. Read a previous value in an earlier "
+        "activity, because a retry reads the new one"
+    )
+
+
+def explain_ignored_call_error() -> str:
+    """Advise on a call that returned although its request had failed."""
+    return f"The call returned although its request failed, and the rollback missed its effect. {_RAISE}"
+
+
+def explain_ignored_undo_error() -> str:
+    """Advise on a compensation that returned although its request had failed."""
+    return f"The compensation returned although its request failed, so it was not retried. {_RAISE}"
+
+
+def explain_interrupted_undo() -> str:
+    """Advise on a compensation that left a wrong state after one of its requests had failed."""
+    return (
+        "The compensation did not recover from the error. Make its retry finish every write and repeat none: send "
+        "`idempotency_key()` with each, and do not return early because one of them is done"
+    )
+
+
+def explain_swallowed_lookup_error() -> str:
+    """Advise on a lookup that answered although its request had failed."""
+    return f"The lookup took an error for a missing effect. {_RAISE}"
 
 
 def explain_unverified_undo() -> str:

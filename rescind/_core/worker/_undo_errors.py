@@ -33,6 +33,8 @@ from rescind.evidence import Conflict, Refused, Unproven, classify_error
 from rescind.evidence._classification import StatedEvidence
 from rescind.evidence._exception_utils import iter_leaf_errors
 
+UNCONFIRMED_UNDO_PREFIX = "the compensation reported success and is not called again, but "
+
 _RESOLVE_ADVICE = "Check the provider, undo by hand what the step left, and run `rescind resolve`"
 
 _EARLIER_EFFECT_MESSAGE = (
@@ -113,7 +115,7 @@ def describe_unconfirmed_undo(sighting: Sighting) -> str:
     """Explain why the lookup does not confirm a compensation that has returned."""
     why = sighting.result.why if isinstance(sighting.result, Applied) else sighting.reason
     problem = truncate_and_escape(why or "the lookup still finds the effect")
-    return f"the compensation reported success and is not called again, but {problem}"
+    return UNCONFIRMED_UNDO_PREFIX + problem
 
 
 def build_escalation(

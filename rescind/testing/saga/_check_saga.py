@@ -8,7 +8,7 @@ import math
 import os
 import time
 import uuid
-from collections.abc import Callable, Collection, Generator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, contextmanager
 from datetime import timedelta
@@ -20,12 +20,20 @@ from temporalio.client import Client, Plugin, WorkflowExecutionStatus
 from temporalio.runtime import LoggingConfig, Runtime, TelemetryConfig, TelemetryFilter
 from temporalio.worker import Worker
 
+from rescind._core.adapters._declaration import get_adapter
 from rescind._core.adapters._step_kind import get_step_kind
+from rescind._core.plugin._plugin import RescindPlugin
 from rescind._temporal_compat import get_workflow_name, is_dynamic_workflow
+from rescind.testing import _advice
 from rescind.testing._temporal import own_temporal
+from rescind.testing.saga._broken_undos import find_broken_undos
 from rescind.testing.saga._expected_state import ExpectedState
 from rescind.testing.saga._exploration import FaultExplorer
-from rescind.testing.saga._faults import INJECTED_PREFIX, STEP_FAULTS, UNDO_FAULTS, Fault
+from rescind.testing.saga._faults import STEP_FAULTS, UNDO_FAULTS, Fault
+from rescind.testing.saga._http._plan import list_unreached_steps, plan_http_runs
+from rescind.testing.saga._http._transports import TRANSPORTS
+from rescind.testing.saga._http._verdicts import HttpFindings, judge_http_runs
+from rescind.testing.saga._names import INJECTED_PREFIX
 from rescind.testing.saga._patience import Patience
 from rescind.testing.saga._results import TIMEOUT_ADVICE, Point, RunVerdict, SagaCheck, SagaNotTried
 from rescind.testing.saga._run_evaluator import FaultRunEvaluator, find_change_causes
@@ -93,6 +101,7 @@ async def check_saga(
     - A step's permanent failure alerted an operator, because nothing in its declaration showed that the call had no
       effect.
     - A compensation's response was lost, and Rescind could not safely repeat it.
+    - A compensation never succeeded, or ignored an HTTP error, so that its step needed an operator.
 
     Args:
         workflow: The workflow class.
@@ -120,7 +129,8 @@ async def check_saga(
         faults: The faults to inject.
         at_a_time: Maximum number of concurrent runs.
         patience: How long to wait while no run makes progress. Retries and endless polling are not progress. The
-            unfinished runs are then marked `TIME`, and do not pass.
+            unfinished runs are then marked `TIME`, and do not pass. If a compensation has never succeeded and is
+            retried for this long, the check fails with its error and makes no further runs.
         say: Receives a message with the estimated duration.
 
     Returns:
@@ -140,6 +150,8 @@ async def check_saga(
     )
     async with AsyncExitStack() as stack:
         stack.enter_context(_suppress_injected_error_logs())
+        if Fault.HTTP_ERROR in faults:
+            stack.enter_context(TRANSPORTS.allow_wrapping())
         if temporal is None:
             temporal = await asyncio.to_thread(stack.enter_context, own_temporal())
         if isinstance(temporal, str):
@@ -156,7 +168,9 @@ async def check_saga(
         say(_format_time_estimate(name, runner, baseline, faults))
         allowed = _to_step_names(leftovers)
         explorer = FaultExplorer(runner, faults, expected, allowed, _to_step_names(optional))
-        runs = await explorer.run_all(baseline)
+        # `told` may excuse a run that times out, so the check cannot know that it has failed.
+        runs = await explorer.run_all(baseline, stop_after=None if told else patience.total_seconds())
+        skipped_clients = dict(TRANSPORTS.problems)
     causes = find_change_causes([baseline, *runs])
     oracle = FaultRunEvaluator(
         baseline,
@@ -167,28 +181,61 @@ async def check_saga(
         allowed.union(*(run.injector.add_call_names(allowed) for run in (baseline, *runs))),
         _to_step_names(optional),
         told,
+        has_plugin=any(isinstance(plugin, RescindPlugin) for plugin in temporal.config()["plugins"]),
     )
     points = tuple(map(oracle.evaluate_run, runs))
-    tools = (tool for run in (baseline, *runs) for tool in run.injector.tools.values())
+    http = judge_http_runs(explorer.http_runs, oracle)
+    has_failed = bool(http.wrong) or not all(point.is_right for point in points)
+    notes = list[str]()
+    if explorer.is_stopped:
+        notes.append("stopped early, because a compensation keeps failing")
+    elif Fault.HTTP_ERROR in faults:
+        notes += _summarize_http_runs(http, list_unreached_steps(runner.finished), skipped_clients)
     return SagaCheck(
         workflow=name,
         steps=tuple(baseline.injector.steps.values()),
         made=baseline.changes,
-        points=points,
+        points=(*points, *http.wrong),
         seconds=time.monotonic() - started,
         without_faults=tuple(call.description for call in baseline.bypassed),
         varying=tuple(dict.fromkeys(change for outcome in explorer.outcomes for change in outcome.varying)),
-        _warnings=tuple(
-            dict.fromkeys(
-                warning for tool in tools for warning in get_step_kind(tool).iter_catch_all_warnings(tool)
-            )
-        ),
+        _warnings=tuple(dict.fromkeys([*_iter_warnings([baseline, *runs]), *http.warnings])),
+        _likely_causes=_list_misplaced_parameters([baseline, *runs]) if has_failed else (),
+        _notes=tuple(notes),
         _passed_with_operator=sum(
             bool(point.found is RunVerdict.TOLD or run.sagas.alerts or run.sagas.unrepeated)
             for point, run in zip(points, runs, strict=True)
             if point.is_right
         ),
     )
+
+
+def _iter_warnings(runs: Sequence[RunResult]) -> Iterator[str]:
+    for run in runs:
+        for tool in run.injector.tools.values():
+            yield from get_step_kind(tool).iter_catch_all_warnings(tool)
+    yield from find_broken_undos(run.injector.undos for run in runs).values()
+
+
+def _list_misplaced_parameters(runs: Sequence[RunResult]) -> tuple[str, ...]:
+    """Repeat the warnings from the steps' import, because a wrong argument would explain most failures."""
+    adapters = filter(None, (get_adapter(tool) for run in runs for tool in run.injector.tools.values()))
+    declarations = (adapter.declared for adapter in dict.fromkeys(adapters))
+    return tuple(
+        dict.fromkeys(text for each in declarations for text in each.describe_misplaced_parameters())
+    )
+
+
+def _summarize_http_runs(
+    http: HttpFindings, unreached: Sequence[str], skipped_clients: Mapping[str, str]
+) -> Iterator[str]:
+    if http.passed or http.left_out:
+        left_out = f", {http.left_out} left out" if http.left_out else ""
+        yield f"further runs with an HTTP error: {http.passed} passed{left_out}"
+    if unreached:
+        yield f"no HTTP request was seen in: {', '.join(unreached)}"
+    for client, problem in skipped_clients.items():
+        yield f"no HTTP errors injected into {client} ({problem})"
 
 
 def _to_step_names(steps: Collection[str]) -> set[str]:
@@ -237,10 +284,16 @@ async def _run_baseline(runner: FaultRunner, name: str) -> tuple[RunResult, Expe
             f"made {len(first.changes)} changes, but {len(second.changes)} when it was repeated. Make each run "
             "start from the same state"
         )
-        advice = f" {TIMEOUT_ADVICE}." if first.has_timed_out or second.has_timed_out else ""
-        raise SagaNotTried(f"In the baseline run, workflow {name} {problem}.{advice} No faults were injected")
+        is_unexplained = any(run.has_timed_out and not _awaits_approval(run) for run in (first, second))
+        advice = f" {TIMEOUT_ADVICE}." if is_unexplained else ""
+        message = f"In the baseline run, workflow {name} {problem}.{advice} No faults were injected"
+        raise SagaNotTried("\n".join([*_list_misplaced_parameters([first, second]), message]))
     runner.baseline_seconds = first.injector.durations
     return first, expected
+
+
+def _awaits_approval(run: RunResult) -> bool:
+    return run.outcome.status is WorkflowExecutionStatus.RUNNING and bool(run.injector.awaiting_approval)
 
 
 def _find_baseline_problem(run: RunResult) -> str | None:
@@ -249,6 +302,10 @@ def _find_baseline_problem(run: RunResult) -> str | None:
             f"called {run.bypassed_activities}, which the check's workers did not receive. Serve each task queue "
             "with workers={queue: {'activities': [...]}}, and stop other workers on it"
         )
+    if _awaits_approval(run):
+        steps = ", ".join(run.injector.awaiting_approval.values())
+        error = f". `people` raised {run.operator_error}" if run.operator_error else ""
+        return f"waits for the approval of {steps}{error}. {_advice.explain_awaited_approval()}"
     if run.outcome.status is not WorkflowExecutionStatus.COMPLETED:
         details = "; ".join(
             filter(None, [run.outcome.summary, *run.injector.failures.values(), run.operator_error])
@@ -272,7 +329,8 @@ def _format_time_estimate(
     waits = {Fault.LOST: 2.0, Fault.KILLED: 3.0 + _IN_FLIGHT_WAIT_SECONDS * bool(baseline.injector.sagas)}
     per_step = (Fault.FAILS, *STEP_FAULTS, *UNDO_FAULTS, Fault.LOOKUP_LAGS, Fault.REPEATED_REQUEST_LOST)
     delays = [waits.get(fault, 1.0) for fault in per_step if fault in faults]
-    count = steps * len(delays)
+    http_runs = len(plan_http_runs([baseline])) if Fault.HTTP_ERROR in faults else 0
+    count = steps * len(delays) + http_runs
     mode = "sequential"
     seconds = count * baseline.seconds + steps * sum(delays)
     if runner.concurrency > 1:

@@ -19,15 +19,19 @@ from temporalio.exceptions import ApplicationError
 
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
+from rescind._core.approvals._payloads import RequestApprovalInput
 from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool
 from rescind._core.protocol._keys import get_application_queue
-from rescind._core.protocol._payloads import ForwardInput, SealInput, UndoInput
+from rescind._core.protocol._payloads import ForwardInput, SealInput, StepRef, UndoInput
 from rescind._core.protocol._remote_calls import BeginRemoteInput
 from rescind._core.protocol._saga_activities import DeclarePivotInput
-from rescind._core.worker._runtime import fault_injector
+from rescind._core.worker._runtime import fault_injector, lookup_fault_injector
 from rescind._core.worker._tool_values import build_tool_call
 from rescind.evidence import Refused, Unproven
 from rescind.testing._harness import SimulatedCrash
+from rescind.testing.saga._broken_undos import UndoHistory
+from rescind.testing.saga._http._injector import HttpFault, HttpInjector
+from rescind.testing.saga._names import INJECTED_PREFIX, UNDO_PREFIX
 from rescind.testing.saga._snapshot_diff import FlatSnapshot, diff_snapshots, invert_change
 
 ActivityCall: TypeAlias = Callable[[], Awaitable[Any]]
@@ -53,12 +57,6 @@ _CRASH_DETECTION_SECONDS = 2.0
 _TOOL_TIMEOUT_MARGIN = timedelta(seconds=6)
 """Some tools send nothing if the attempt has less time left than this."""
 
-INJECTED_PREFIX = "injected by the test"
-"""The log filter recognizes injected errors by this prefix."""
-
-UNDO_PREFIX = "undo of "
-"""Starts the display name of a step's compensation."""
-
 
 class Fault(StrEnum):
     """A fault that `check_saga` can inject. The report shows each fault with the words in quotation marks.
@@ -83,6 +81,23 @@ class Fault(StrEnum):
       second run never arrives.
     - `PENDING`, "never confirmed": A step's effect is never confirmed. The call gets one short attempt, and if it
       returns all the same, the workflow is cancelled. This needs a `World` with `keep_pending`.
+    - `HTTP_ERROR`, "HTTP error": One request of an `undoable` step or a `Tool` fails inside its HTTP client, below the
+      client's retries, so that the step's own error handling runs. There is a run for each of these cases:
+
+      - The provider applies a write, but the client gets a 504, times out, or loses its connection. With
+        `REGRETTED`, one such saga is then undone, which shows whether the step has recovered the right result.
+      - A write that is not the call's first gets a 403.
+      - A compensation's write gets a 503, or cannot connect. To test the last step's compensation, include `REGRETTED`
+        or `CANCELLED`.
+      - The call's response is lost, and the lookup gets a 503.
+
+      Every request counts as a write, except for GET, HEAD, OPTIONS and AWS's reads, such as `DescribeServices`. Of a
+      function's writes, the first two and the last are failed. A 504 or 503 also answers the client's identical
+      resends, which are not applied. That and the lookup's outage end after five requests or 20 seconds.
+
+      Such a run appears in `SagaCheck.points` only if it fails, and fails only if the step's own effect is wrong. It is
+      left out if it times out, or if a write is repeated with the same `Idempotency-Key` or `ClientToken`, because
+      public fakes ignore those keys.
 
     Leave out `REPEATED` and `REPEATED_REQUEST_LOST` if the application never sees the same input twice.
 
@@ -104,6 +119,7 @@ class Fault(StrEnum):
     REPEATED = "the input of a committed run is submitted again"
     REPEATED_REQUEST_LOST = "its request is lost when the input of a committed run is submitted again"
     PENDING = "its effect is never confirmed"
+    HTTP_ERROR = "one of its HTTP requests fails"
 
     @property
     def label(self) -> str:
@@ -125,6 +141,7 @@ _FAULT_LABELS = {
     Fault.REPEATED: "input repeated",
     Fault.REPEATED_REQUEST_LOST: "input repeated, request lost",
     Fault.PENDING: "never confirmed",
+    Fault.HTTP_ERROR: "HTTP error",
 }
 
 
@@ -170,6 +187,7 @@ class FaultInjector:
         find_tool: Returns the tool with this name, if this process declares it.
         note_progress: Is called when the run advances, which it can do only a limited number of times.
         scope: Runs with the same scope share locks, resources and effect IDs in the ledger.
+        http_fault: The request that fails, if `plan` has `Fault.HTTP_ERROR`.
 
     Attributes:
         steps: The display name of each step, in start order.
@@ -187,6 +205,9 @@ class FaultInjector:
         tools: The tool of each step that has one, by display name.
         steps_after_commit: The ordinary activities that ran after a saga block.
         intercepted: The task queue, activity type and activity ID of every attempt.
+        awaiting_approval: The steps for which an approval was requested, and which were not called afterwards.
+        http: Watches the steps' HTTP requests.
+        undos: How the compensations have ended.
     """
 
     def __init__(
@@ -201,8 +222,12 @@ class FaultInjector:
         find_tool: Callable[[str], AnyTool | None],
         note_progress: Callable[[], None],
         scope: str,
+        http_fault: HttpFault | None = None,
     ) -> None:
         self.scope = scope
+        self.http = HttpInjector(http_fault)
+        self.undos = UndoHistory()
+        self.awaiting_approval = dict[str, str]()
         self.tools = dict[str, AnyTool]()
         self._find_tool = find_tool
         self.plan = plan
@@ -280,7 +305,10 @@ class FaultInjector:
             self._is_sealed = isinstance(params, SealInput)
         if isinstance(params, DeclarePivotInput):
             self.pivots[params.key] = params.saga
+        if isinstance(params, RequestApprovalInput) and not params.has_failed:
+            self.awaiting_approval[params.key] = params.step.removesuffix("#1")
         if isinstance(params, ForwardInput):
+            self.awaiting_approval.pop(params.key, None)
             number = self.sagas[params.saga] = self.number_saga(params.saga)
             if remote := REMOTE_DECLARATIONS.get(params.tool):
                 if params.key in self.steps_by_effect:
@@ -292,6 +320,11 @@ class FaultInjector:
             self.steps_by_effect[params.key] = f"{name} of saga {number}" if number > 1 else name
             if tool := self._find_tool(params.tool):
                 self.tools[self.steps_by_effect[params.key]] = tool
+
+    def watch_lookups(self, params: object) -> None:
+        """Watch the requests of the lookups that the current activity runs for its step."""
+        if isinstance(params, StepRef) and (step := self.steps_by_effect.get(params.key)):
+            lookup_fault_injector.set(lambda function: self.http.watch_lookup(function, step))
 
     def add_call_names(self, steps: Collection[str]) -> set[str]:
         """Return the steps' names together with those of their remote calls in this run."""
@@ -336,9 +369,13 @@ class FaultInjector:
             activity.raise_complete_async()  # never completed, so the attempt times out
         except Exception as error:
             self.failures[step] = f"{name}: {error}"
+            if isinstance(params, UndoInput):
+                self.undos.note_failure(name, error)
             raise
         else:
             self.failures.pop(step, None)
+            if isinstance(params, UndoInput):
+                self.undos.note_success(name)
             return result
         finally:
             self.durations[step] = max(self.durations.get(step, 0), time.monotonic() - started)
@@ -354,8 +391,13 @@ class FaultInjector:
 
     async def _execute_with_fault(self, step: ActivityKey, params: object, execute: ActivityCall) -> Any:
         fault = self.plan.get(step)
+        is_watched = isinstance(params, ForwardInput | UndoInput) and fault in (None, Fault.HTTP_ERROR)
+        if is_watched:
+            fault_injector.set(lambda function: self.http.watch_call(function, self.steps[step]))
         if fault is None:
             return await execute()
+        if fault is Fault.HTTP_ERROR:
+            return await self._execute_with_http_fault(step, execute)
         if fault is Fault.PENDING:
             self.reached.add(step)
             async with self._keep_pending():
@@ -377,6 +419,25 @@ class FaultInjector:
             raise
         self._inject_after_call(step, fault)
         return result
+
+    async def _execute_with_http_fault(self, step: ActivityKey, execute: ActivityCall) -> Any:
+        """Run an attempt. If its request is the one that fails, shorten the delay before the retry."""
+        self.reached.add(step)
+        has_failed_before = self.http.record.request is not None
+        try:
+            return await execute()
+        except ApplicationError as error:
+            if has_failed_before or self.http.record.request is None or error.non_retryable:
+                raise
+            self._note_progress()
+            delay = timedelta(seconds=_RETRY_DELAY_SECONDS)
+            raise ApplicationError(
+                error.message,
+                *error.details,
+                type=error.type,
+                category=error.category,
+                next_retry_delay=delay,
+            ) from error.__cause__
 
     def _wrap_tool_function(
         self, function: Callable[[Any], Any], step: ActivityKey, fault: Fault, tool: str

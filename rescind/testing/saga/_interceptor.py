@@ -32,6 +32,7 @@ from rescind._core.protocol._remote_calls import BeginRemoteInput, FinishRemoteI
 from rescind._core.protocol._saga_activities import DeclarePivotInput
 from rescind._core.worker._application_calls import WrapperInterceptor
 from rescind.testing.saga._faults import ActivityKey, Fault, FaultInjector, format_numbered_name
+from rescind.testing.saga._http._injector import enter_application_function
 
 _POSITION_HEADER = "rescind-testing-place"
 
@@ -67,12 +68,17 @@ class _FaultActivityInbound(WrapperInterceptor):
         super().__init__(next)
         self._runs = runs
 
+    async def execute_activity(self, input: ExecuteActivityInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
+        with enter_application_function():  # this has an effect only on the second pass
+            return await super().execute_activity(input)
+
     async def intercept(self, call: ExecuteActivityInput) -> Any:
         params = next(iter(call.args), None)
         root, step, is_internal = self._identify_step(call.headers.get(_POSITION_HEADER), params)
         if run := self._runs.get(root):
             resource_scope.set(run.scope)  # a lock that one run leaves quarantined must not block the others
             run.observe_activity(params)
+            run.watch_lookups(params)
         if run and isinstance(params, BeginRemoteInput | FinishRemoteInput):
             waits = params.model_dump(include={"seconds", "seconds_if_failed"})
             limited = {name: min(seconds, _REMOTE_WAIT_SECONDS) for name, seconds in waits.items()}

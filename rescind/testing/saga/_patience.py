@@ -12,7 +12,7 @@ class Patience:
     """
 
     def __init__(self, seconds: float) -> None:
-        self._seconds = seconds
+        self.seconds = seconds
         self._loop = asyncio.get_running_loop()
         self._timeouts = set[asyncio.Timeout]()
 
@@ -20,15 +20,20 @@ class Patience:
         """Restart every timeout. An activity's thread may call this."""
         self._loop.call_soon_threadsafe(self._restart_timeouts)
 
+    def expire(self) -> None:
+        """End every wait, including those that begin later."""
+        self.seconds = 0
+        self._restart_timeouts()
+
     def _restart_timeouts(self) -> None:
         for timeout in self._timeouts:
             if not timeout.expired():
-                timeout.reschedule(self._loop.time() + self._seconds)
+                timeout.reschedule(self._loop.time() + self.seconds)
 
     @asynccontextmanager
     async def limit(self) -> AsyncGenerator[None]:
         """Cancel the block and raise `TimeoutError` when the patience runs out."""
-        async with asyncio.timeout(self._seconds) as timeout:
+        async with asyncio.timeout(self.seconds) as timeout:
             self._timeouts.add(timeout)
             try:
                 yield

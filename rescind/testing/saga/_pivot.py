@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 
-from rescind.testing.saga._faults import UNDO_PREFIX, FaultInjector
+from rescind.testing.saga._faults import FaultInjector
+from rescind.testing.saga._names import UNDO_PREFIX
 
 _POLL_SECONDS = 0.5
 

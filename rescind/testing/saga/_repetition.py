@@ -10,7 +10,8 @@ from temporalio.client import WorkflowExecutionStatus
 from rescind._core.contract._tool import AnyTool
 from rescind.testing import _advice
 from rescind.testing.saga._expected_state import ExpectedState, drop_timestamp_changes
-from rescind.testing.saga._faults import UNDO_PREFIX, FaultInjector
+from rescind.testing.saga._faults import FaultInjector
+from rescind.testing.saga._names import UNDO_PREFIX
 from rescind.testing.saga._results import RemainingChange, RunVerdict
 from rescind.testing.saga._runner import RunResult
 from rescind.testing.saga._snapshot_diff import REMOVED_SUFFIX, invert_change

@@ -10,7 +10,8 @@ from typing import Self
 
 from rescind._core.contract._errors import RescindError
 from rescind._core.protocol._formatting import escape_markdown
-from rescind.testing.saga._faults import UNDO_PREFIX, Fault
+from rescind.testing.saga._faults import Fault
+from rescind.testing.saga._names import UNDO_PREFIX
 from rescind.testing.saga._snapshot_diff import merge_replacements
 
 
@@ -139,7 +140,7 @@ class SagaCheck:
         workflow: The workflow type.
         steps: The baseline run's steps, in order.
         made: The baseline run's effects.
-        points: The result of each faulted run.
+        points: The result of each faulted run. A run with `Fault.HTTP_ERROR` is listed only if it failed.
         seconds: Total duration.
         varying: The effects that differ between runs, with `*` for each part that was not compared.
         without_faults: The Nexus operations. Their effects are compared, but no fault is injected into them.
@@ -154,6 +155,8 @@ class SagaCheck:
     without_faults: tuple[str, ...] = ()
     _passed_with_operator: int = field(default=0, repr=False, compare=False)
     _warnings: tuple[str, ...] = field(default=(), repr=False, compare=False)
+    _likely_causes: tuple[str, ...] = field(default=(), repr=False, compare=False)
+    _notes: tuple[str, ...] = field(default=(), repr=False, compare=False)
 
     @property
     def wrong(self) -> tuple[Point, ...]:
@@ -169,7 +172,8 @@ class SagaCheck:
 
     def __str__(self) -> str:
         warnings = (f"WARN {warning}" for warning in self._warnings)
-        return "\n".join([*format_result_rows(self.points), *warnings, self._summary])
+        causes = (f"WARN {cause}" for cause in self._likely_causes)
+        return "\n".join([*causes, *format_result_rows(self.points), *warnings, self._summary])
 
     def as_markdown(self) -> str:
         """Return the results as a Markdown table."""
@@ -181,7 +185,8 @@ class SagaCheck:
         ]
         head = ["| | Fault | External state | Workflow status |", "|---|---|---|---|"]
         warnings = (f"\n{_MARKDOWN_MARKS['WARN']}: {escape_markdown(warning)}" for warning in self._warnings)
-        return "\n".join([*head, *rows, *warnings, "", self._summary, ""])
+        causes = (f"{_MARKDOWN_MARKS['WARN']}: {escape_markdown(cause)}\n" for cause in self._likely_causes)
+        return "\n".join([*causes, *head, *rows, *warnings, "", self._summary, ""])
 
     @property
     def _summary(self) -> str:
@@ -197,9 +202,8 @@ class SagaCheck:
             "compared in part": tuple(merge_replacements(self.varying).values()),
             "no faults injected into": self.without_faults,
         }
-        return "; ".join(
-            [summary, *(f"{label}: {', '.join(items)}" for label, items in limits.items() if items)]
-        )
+        lists = (f"{label}: {', '.join(items)}" for label, items in limits.items() if items)
+        return "; ".join([summary, *lists, *self._notes])
 
 
 def _choose_mark(point: Point) -> str:
@@ -225,7 +229,8 @@ class SagaNotWhole(RescindError, AssertionError):
     """At least one fault injection run failed or timed out. `check` holds all results."""
 
     def __init__(self, check: SagaCheck) -> None:
-        rows = "\n".join(format_result_rows(check.wrong))
+        causes = check._likely_causes  # pyright: ignore[reportPrivateUsage]  # noqa: SLF001  (no public name)
+        rows = "\n".join([*causes, *format_result_rows(check.wrong)])
         marks = Counter(map(_choose_mark, check.wrong))
         findings = {
             "BAD": f"failed at {marks['BAD']} of {len(check.points)} fault points",

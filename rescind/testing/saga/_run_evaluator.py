@@ -23,6 +23,7 @@ each the first rule that fits decides, so the order of the rules matters:
 
 The table does not cover a repeated input. There, `LOST_WORK` means that the run reverted a change of the first run, and
 `SILENT` that an undone step left a change. `judge_repetition` has the other conditions.
+`_http/_verdicts.py` leaves out some failures of the runs with an HTTP error.
 
 In the resulting `Point`, `found` is the verdict, `left` has all changes, wanted or not, and `is_right` means "passes".
 
@@ -40,7 +41,8 @@ from temporalio.client import WorkflowExecutionStatus
 
 from rescind.testing import _advice
 from rescind.testing.saga._expected_state import ExpectedState, StateDifference
-from rescind.testing.saga._faults import UNDO_PREFIX, ActivityKey, Fault
+from rescind.testing.saga._faults import ActivityKey, Fault
+from rescind.testing.saga._names import UNDO_PREFIX
 from rescind.testing.saga._pivot import iter_pivots
 from rescind.testing.saga._repetition import judge_repetition
 from rescind.testing.saga._results import TIMEOUT_ADVICE, Point, RemainingChange, RunVerdict, format_changes
@@ -115,6 +117,7 @@ class FaultRunEvaluator:
         leftovers: Steps whose effects may remain.
         optional: Steps whose effects may be missing from a completed run.
         is_reported: Returns whether the application itself reported a run's remaining effects.
+        has_plugin: Whether the workers have `RescindPlugin`, so that advice about declarations applies.
     """
 
     baseline: RunResult
@@ -125,6 +128,7 @@ class FaultRunEvaluator:
     leftovers: Collection[str]
     optional: Collection[str]
     is_reported: Callable[[Point], bool] | None
+    has_plugin: bool
 
     def evaluate_run(self, result: RunResult) -> Point:
         """Return the verdict for one run."""
@@ -133,6 +137,8 @@ class FaultRunEvaluator:
             return replace(point, found=RunVerdict.TOLD)
         if result.has_timed_out and not point.is_right:
             # The run was cut short, so its final state shows nothing.
+            if advice := result.injector.undos.explain():
+                return replace(point, found=RunVerdict.RUNNING, why="", advice=advice)
             return replace(point, found=RunVerdict.RUNNING, advice=TIMEOUT_ADVICE)
         was_slow = any(_TIMEOUT_MESSAGE.search(error) for error in result.injector.failures.values())
         if was_slow and point.found in _INCONCLUSIVE_VERDICTS:
@@ -159,7 +165,8 @@ class FaultRunEvaluator:
             )
         else:
             # The last fault is the one under test. Earlier ones only lead the run to its step.
-            faulted = None if result.undone_after_commit else next(reversed(plan))
+            is_step_faulted = Fault.HTTP_ERROR in plan.values() or not result.undone_after_commit
+            faulted = next(reversed(plan)) if is_step_faulted else None
             saga_fault = Fault.REGRETTED
             verdict, details = self._find_inconclusive_verdict(result) or self._classify_run(result)
             advice = self._advise(result, faulted, verdict)
@@ -231,14 +238,14 @@ class FaultRunEvaluator:
     ) -> tuple[list[RemainingChange], StateDifference]:
         """Return the missing changes of these steps and the whole difference, for the path that lacks the fewest."""
         candidates = list[tuple[list[RemainingChange], StateDifference]]()
-        for difference in self._compare_with_paths(result):
+        for difference in self.compare_with_paths(result):
             lost = [change for change in difference.missing if self._is_caused_only_by(change, steps)]
             candidates.append((lost, difference))
         return min(candidates, key=lambda candidate: len(candidate[0]))
 
     def _judge_success(self, result: RunResult) -> _Judgement:
         """Judge a run that completed without a rollback. It passes if its changes are those of a successful path."""
-        differences = self._compare_with_paths(result)
+        differences = self.compare_with_paths(result)
         from_baseline = differences[0]
         closest_first = sorted(differences, key=len)
         for difference in closest_first:
@@ -259,7 +266,7 @@ class FaultRunEvaluator:
         if damage:
             return _Judgement(RunVerdict.DIFFERENT, str(damage))
         kept = _find_kept_steps(result, is_completed=is_completed)
-        remaining = [change for change in result.changes if not self._is_caused_by(change, kept)]
+        remaining = [change for change in result.changes if not self.is_caused_by(change, kept)]
         is_left_past_pivot = bool(sagas.pivot)  # that raises an alert, even if no step is unresolved
         if is_left_past_pivot and not remaining:
             return _Judgement(RunVerdict.TOLD, sagas.alerts)
@@ -269,10 +276,10 @@ class FaultRunEvaluator:
         """Return a passing verdict if each unwanted change raises an alert, or comes from a step in `leftovers`."""
         if not changes:
             return _Judgement(RunVerdict.CLEAN if result.undone_after_commit else RunVerdict.DONE)
-        silent = [change for change in changes if not self._is_caused_by(change, result.sagas.unresolved)]
+        silent = [change for change in changes if not self.is_caused_by(change, result.sagas.unresolved)]
         if not silent:
             return _Judgement(RunVerdict.TOLD, result.sagas.alerts)
-        if all(self._is_caused_by(change, self.leftovers) for change in silent):
+        if all(self.is_caused_by(change, self.leftovers) for change in silent):
             return _Judgement(RunVerdict.LISTED, result.sagas.alerts)
         return None
 
@@ -280,20 +287,51 @@ class FaultRunEvaluator:
         """Return what the run shows about a step's declaration, or an empty string."""
         if verdict is RunVerdict.CLEAN:
             return self._advise_on_unverified_undo(result)
-        if faulted is None or verdict not in _WRONG_STATE_VERDICTS:
+        if verdict not in _WRONG_STATE_VERDICTS:
             return ""
+        advice = self._advise_on_faulted_step(result, faulted) if faulted else ""
+        return advice or self._advise_on_undeclared_write(result) or self._advise_on_ineffective_undo(result)
+
+    def _advise_on_faulted_step(self, result: RunResult, faulted: ActivityKey) -> str:
         run = result.injector
         step = self._get_step_name(result, faulted)
         if run.plan[faulted] is Fault.PENDING:
             return f"{step}: {_advice.explain_pending_effect()}"
+        if run.plan[faulted] is Fault.LOST_ONCE and step.startswith(UNDO_PREFIX):
+            has_own_change = any(step in change.whose for change in result.changes)
+            return f"{step}: {_advice.explain_repeated_undo()}" if has_own_change else ""
         if run.plan[faulted] not in _RECOVERABLE_FAULTS or step not in run.tools:
             return ""
         tool = run.tools[step]
         if step in result.sagas.absent_steps and tool.lookup:
             return f"{step}: {_advice.explain_missed_effect(tool)}"
-        closest = min(self._compare_with_paths(result), key=len)
-        if any(self._is_caused_by(change, [step]) for change in closest.unexpected):
+        closest = min(self.compare_with_paths(result), key=len)
+        if any(self.is_caused_by(change, [step]) for change in closest.unexpected):
             return f"{step}: {_advice.explain_duplicate(tool)}"
+        return ""
+
+    def _advise_on_undeclared_write(self, result: RunResult) -> str:
+        """Name the ordinary activities whose changes have outlasted a rollback."""
+        run = result.injector
+        is_completed = result.outcome.status is WorkflowExecutionStatus.COMPLETED
+        if not self.has_plugin or (is_completed and not result.sagas.is_any_undone):
+            return ""
+        excused = {*run.steps_by_effect.values(), *self.leftovers}
+        excused |= _find_kept_steps(result, is_completed=is_completed)
+        undeclared = [
+            step
+            for step in dict.fromkeys(run.steps.values())
+            if step in self.forward_steps and step not in excused
+            if any(self._is_caused_only_by(change, [step]) for change in result.changes)
+        ]
+        return f"{', '.join(undeclared)}: {_advice.explain_undeclared_write()}" if undeclared else ""
+
+    def _advise_on_ineffective_undo(self, result: RunResult) -> str:
+        """Name a step that counts as undone by its compensation, although a change of its own remains."""
+        for step in sorted(result.sagas.undone_steps.difference(self.leftovers)):
+            was_compensated = UNDO_PREFIX + step in result.injector.undos.succeeded
+            if was_compensated and any(self._is_caused_only_by(change, [step]) for change in result.changes):
+                return f"{UNDO_PREFIX}{step}: {_advice.explain_ineffective_undo()}"
         return ""
 
     def _advise_on_unverified_undo(self, result: RunResult) -> str:
@@ -311,15 +349,18 @@ class FaultRunEvaluator:
         doubts = dict(result.sagas.doubts)
         for key, fault in plan.items():
             step = self._get_step_name(result, key)
-            if fault is Fault.FAILS and step in doubts:
+            if fault is not Fault.FAILS or step not in doubts:
+                continue
+            if not _advice.recognizes_declines(result.injector.tools.get(step)):
                 return f"{step}: {_advice.explain_undeclared_failure()}"
+            del doubts[step]  # only the injected error is unknown to the step
         if steps := sorted(result.sagas.unrepeated):
             tools = filter(None, map(result.injector.tools.get, steps))
             unsure = next((tool for tool in tools if tool.undo_if_unsure), None)
             return f"{', '.join(steps)}: {_advice.explain_unrepeated_undo(unsure)}"
         return next((f"{step}: {advice}" for step, advice in doubts.items() if advice), "")
 
-    def _compare_with_paths(self, result: RunResult) -> list[StateDifference]:
+    def compare_with_paths(self, result: RunResult) -> list[StateDifference]:
         """Return how the run differs from each successful path. The first path is the baseline's."""
         return [outcome.compare(result.changes) for outcome in self.outcomes]
 
@@ -331,13 +372,13 @@ class FaultRunEvaluator:
         duplicates = filter(outcome.includes, difference.unexpected)
         return StateDifference(
             missing=tuple(change for change in difference.missing if self._is_caused_only_by(change, steps)),
-            unexpected=tuple(change for change in duplicates if self._is_caused_by(change, unlisted_steps)),
+            unexpected=tuple(change for change in duplicates if self.is_caused_by(change, unlisted_steps)),
         )
 
     def _lacks_only_optional_steps(self, difference: StateDifference) -> bool:
-        return all(self._is_caused_by(change, self.optional) for change in difference.missing)
+        return all(self.is_caused_by(change, self.optional) for change in difference.missing)
 
-    def _is_caused_by(self, change: RemainingChange, steps: Collection[str]) -> bool:
+    def is_caused_by(self, change: RemainingChange, steps: Collection[str]) -> bool:
         """Return whether one of these steps, or its compensation, may have made the change.
 
         `change.whose` has every step that was running when the change appeared. Other runs may have narrowed that down.
@@ -351,7 +392,7 @@ class FaultRunEvaluator:
         For example, a missing payout may be that of a concurrent seller whose own saga was rightly undone.
         """
         others = set(self.baseline.injector.steps_by_effect.values()).difference(steps)
-        return self._is_caused_by(change, steps) and not self._is_caused_by(change, others)
+        return self.is_caused_by(change, steps) and not self.is_caused_by(change, others)
 
     def _describe_unrelated_failures(self, result: RunResult) -> str:
         """Describe the steps that failed without an injected fault, if the faulted step itself recovered."""

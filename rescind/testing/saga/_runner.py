@@ -6,8 +6,8 @@ import asyncio
 import inspect
 import time
 import uuid
-from collections.abc import Awaitable, Callable, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from typing import Any, TypeAlias, cast
 
@@ -20,8 +20,10 @@ from rescind._temporal_compat import get_workflow_run_method, is_dynamic_workflo
 from rescind.recovery import start_undo
 from rescind.testing._world import Resettable, SupportsPendingEffect, World, enter_block
 from rescind.testing.saga._coverage import BypassedCall, find_bypassed_calls
-from rescind.testing.saga._faults import INJECTED_PREFIX, ActivityKey, Fault, FaultInjector
+from rescind.testing.saga._faults import ActivityKey, Fault, FaultInjector
+from rescind.testing.saga._http._injector import HttpFault
 from rescind.testing.saga._interceptor import FaultInterceptor
+from rescind.testing.saga._names import INJECTED_PREFIX
 from rescind.testing.saga._patience import Patience
 from rescind.testing.saga._pivot import wait_until_left_to_operator
 from rescind.testing.saga._results import RemainingChange
@@ -93,33 +95,71 @@ class WorkflowUnderTest:
         return [workflow_input][:arity]
 
 
+class CheckStopped(Exception):
+    """`FaultRunner.stop` was called, so no further run is made."""
+
+
 class FaultRunner:
-    """Runs the workflow, concurrently if each run has its own snapshot."""
+    """Runs the workflow, concurrently if each run has its own snapshot.
+
+    Attributes:
+        finished: The runs that have ended, in that order.
+    """
 
     def __init__(self, client: Client, application: WorkflowUnderTest, concurrency: int) -> None:
         self.interceptor = FaultInterceptor()
         self.concurrency = concurrency if _is_snapshot_per_run(application.world) else 1
         self.can_keep_pending = isinstance(cast("object", application.world), SupportsPendingEffect)
         self.baseline_seconds: Mapping[ActivityKey, float] = {}
+        self.finished = list[RunResult]()
         self._client = client
         self._application = application
         self._slots = asyncio.Semaphore(self.concurrency)
+        self._is_stopped = False
 
-    async def run_once(self, plan: dict[ActivityKey, Fault], *, undo_after: bool = False) -> RunResult:
+    async def run_once(
+        self, plan: dict[ActivityKey, Fault], *, undo_after: bool = False, http_fault: HttpFault | None = None
+    ) -> RunResult:
         """Run the workflow to its end with these faults. If `undo_after` is set, then undo its committed sagas."""
-        async with self._slots:
+        async with self._take_slot():
             workflow_input = await self._prepare_input()
-            workflow_id = self._register_run(plan, workflow_input)
-            return await self._run_and_compare(workflow_id, workflow_input, undo_after=undo_after)
+            workflow_id = self._register_run(plan, workflow_input, http_fault=http_fault)
+            result = await self._run_and_compare(workflow_id, workflow_input, undo_after=undo_after)
+            self.finished.append(result)
+            return result
 
     async def run_repeated(self, plan: dict[ActivityKey, Fault]) -> RunResult:
         """Run without faults, then with the same input, another workflow ID and these faults, and undo that run."""
-        async with self._slots:
+        async with self._take_slot():
             workflow_input = await self._prepare_input()
             first_id = self._register_run({}, workflow_input)
             first = await self._run_and_compare(first_id, workflow_input, undo_after=False)
             workflow_id = self._register_run(plan, workflow_input, scope=first_id)
-            return await self._run_and_compare(workflow_id, workflow_input, undo_after=True, repeats=first)
+            result = await self._run_and_compare(workflow_id, workflow_input, undo_after=True, repeats=first)
+            self.finished.append(result)
+            return result
+
+    def stop(self) -> None:
+        """Let the open runs time out now. They and all later runs raise `CheckStopped`."""
+        self._is_stopped = True
+        self._application.patience.expire()
+
+    async def wait_for_open_runs(self) -> None:
+        """After `stop`, return once the open runs are in `finished`."""
+        async with AsyncExitStack() as stack:
+            for _ in range(self.concurrency):
+                await stack.enter_async_context(self._slots)
+
+    @asynccontextmanager
+    async def _take_slot(self) -> AsyncGenerator[None]:
+        async with self._slots:
+            self._raise_if_stopped()
+            yield
+            self._raise_if_stopped()
+
+    def _raise_if_stopped(self) -> None:
+        if self._is_stopped:
+            raise CheckStopped
 
     async def _prepare_input(self) -> Any:
         if isinstance(world := cast("object", self._application.world), Resettable):
@@ -127,7 +167,14 @@ class FaultRunner:
         workflow_input = self._application.make_input()
         return await workflow_input if inspect.isawaitable(workflow_input) else workflow_input
 
-    def _register_run(self, plan: dict[ActivityKey, Fault], workflow_input: Any, *, scope: str = "") -> str:
+    def _register_run(
+        self,
+        plan: dict[ActivityKey, Fault],
+        workflow_input: Any,
+        *,
+        scope: str = "",
+        http_fault: HttpFault | None = None,
+    ) -> str:
         """Create a run's injector, and return its workflow ID."""
         workflow_id = f"{self._application.queue}-{uuid.uuid4().hex[:8]}"
         self.interceptor.runs[workflow_id] = FaultInjector(
@@ -142,6 +189,7 @@ class FaultRunner:
             find_tool=lambda name: find_tool(self._client, name),
             note_progress=self._application.patience.note_progress,
             scope=scope or workflow_id,
+            http_fault=http_fault,
         )
         return workflow_id
 

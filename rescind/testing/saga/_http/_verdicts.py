@@ -1,0 +1,153 @@
+"""Decides whether a run with a failed request shows a mistake of its step, and names the fix.
+
+Such a run is first judged like any other. Its failure counts only if the step's own effect is wrong, and none of these
+applies:
+
+| The run is left out if | Example of a correct program |
+|---|---|
+| It timed out | The client waits a minute before it retries |
+| A write reached the provider twice with one idempotency key | Stripe ignores the second, but localstripe does not |
+| The call returned without the failed write, and the workflow went on | The receipt is optional |
+| An operator is alerted that the compensation may have stopped halfway | The refund is not safe to repeat |
+
+The rule about the step's own effect leaves out what the workflow does after a real decline. For example, it ships
+without a gift card. The injected permanent failure never led there, because the step's classifier does not know it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+
+from rescind._core.contract._models import Repeat
+from rescind.testing import _advice
+from rescind.testing.saga._http._injector import HttpFault
+from rescind.testing.saga._http._plan import HttpRun
+from rescind.testing.saga._http._requests import LOST_RESPONSES, Failure
+from rescind.testing.saga._names import UNDO_PREFIX
+from rescind.testing.saga._results import Point, RunVerdict
+from rescind.testing.saga._run_evaluator import FaultRunEvaluator
+from rescind.testing.saga._runner import RunResult
+
+_WRONG_STATE_VERDICTS = frozenset({RunVerdict.SILENT, RunVerdict.DIFFERENT, RunVerdict.LOST_WORK})
+
+
+@dataclass(slots=True)
+class HttpFindings:
+    """What the runs with a failed request have shown.
+
+    Attributes:
+        wrong: The runs that failed.
+        passed: How many passed.
+        left_out: How many show nothing, or were not made.
+        warnings: The mistakes that make a run alert an operator, so that it does not fail.
+    """
+
+    wrong: list[Point] = field(default_factory=list[Point])
+    passed: int = 0
+    left_out: int = 0
+    warnings: list[str] = field(default_factory=list[str])
+
+
+def judge_http_runs(
+    runs: Sequence[tuple[HttpRun, RunResult | None]], evaluator: FaultRunEvaluator
+) -> HttpFindings:
+    """Judge each planned run. One that was not made, or not finished, has no result."""
+    findings = HttpFindings()
+    for planned, result in runs:
+        if result is None or result.injector.http.record.request is None:
+            findings.left_out += 1
+            continue
+        point = evaluator.evaluate_run(result)
+        findings.warnings += _warn_of_failed_undo(planned, result)
+        if point.is_right:
+            findings.passed += 1
+        elif point.found in _WRONG_STATE_VERDICTS and _shows_mistake(planned, result, evaluator):
+            why = "; ".join(filter(None, [_describe_fault(planned.fault, result), point.why]))
+            advice = f"{planned.fault.step}: {_advise(planned.fault, result, evaluator)}"
+            findings.wrong.append(replace(point, why=why, advice=advice))
+        else:
+            findings.left_out += 1
+    return findings
+
+
+def _shows_mistake(planned: HttpRun, result: RunResult, evaluator: FaultRunEvaluator) -> bool:
+    record = result.injector.http.record
+    step = planned.fault.step.removeprefix(UNDO_PREFIX)
+    if record.is_abandoned or record.has_repeated_key or step in result.sagas.unrepeated:
+        return False
+    if not planned.fault.is_in_undo and _has_done_without_write(planned.fault, result):
+        return False
+    # An effect that is also wrong without the failed request is another run's finding.
+    return _has_wrong_effect(step, result, evaluator) and not _has_wrong_effect(
+        step, planned.source, evaluator
+    )
+
+
+def _has_done_without_write(fault: HttpFault, result: RunResult) -> bool:
+    """Return whether the call returned despite the failure, and the workflow accepted its result.
+
+    A resend after a lost response is judged all the same, because it can double the effect.
+    """
+    record = result.injector.http.record
+    if not record.has_returned or (record.was_resent and fault.failure in LOST_RESPONSES):
+        return False
+    return result.undone_after_commit or fault.step not in result.sagas.undone_steps
+
+
+def _has_wrong_effect(step: str, result: RunResult, evaluator: FaultRunEvaluator) -> bool:
+    """Return whether the step's effect is not what the ledger says, although no alert names the step."""
+    if step in result.sagas.unresolved:
+        return False
+    if step in result.sagas.undone_steps:
+        wrong = () if step in evaluator.leftovers else result.changes
+    else:
+        closest = min(evaluator.compare_with_paths(result), key=len)
+        wrong = (*closest.missing, *closest.unexpected)
+    return any(evaluator.is_caused_by(change, [step]) for change in wrong)
+
+
+def _warn_of_failed_undo(planned: HttpRun, result: RunResult) -> list[str]:
+    """Warn if the failed request has kept the step's compensation from ever succeeding. That alerts an operator."""
+    fault = planned.fault
+    error = result.injector.undos.errors.get(UNDO_PREFIX + fault.step.removeprefix(UNDO_PREFIX))
+    if error and fault.is_in_undo and result.injector.http.record.was_ignored:
+        return [f"{fault.step}: {_advice.explain_ignored_undo_error()}"]
+    if error and not fault.is_in_undo and planned.source.undone_after_commit:
+        return [f"{fault.step}: {_advice.explain_wrong_recovered_result()}"]
+    return []
+
+
+def _describe_fault(fault: HttpFault, result: RunResult) -> str:
+    request = result.injector.http.record.request
+    assert request is not None  # noqa: S101  (other runs are left out)
+    if fault.write is None:
+        return f"the response was lost, and the lookup's {request.endpoint} {fault.failure.value}"
+    when = " after the provider had applied it" if fault.failure in LOST_RESPONSES else ""
+    return f"write {fault.write}, {request.endpoint}, {fault.failure.value}{when}"
+
+
+def _advise(fault: HttpFault, result: RunResult, evaluator: FaultRunEvaluator) -> str:
+    record = result.injector.http.record
+    if fault.write is None:
+        return _advice.explain_swallowed_lookup_error()
+    if fault.is_in_undo:
+        return (
+            _advice.explain_ignored_undo_error() if record.was_ignored else _advice.explain_interrupted_undo()
+        )
+    if record.was_ignored:
+        return _advice.explain_ignored_call_error()
+    tool = result.injector.tools[fault.step]
+    is_absent = fault.step in result.sagas.absent_steps
+    if fault.failure is Failure.FORBIDDEN and is_absent:
+        return _advice.explain_several_writes()
+    if record.was_resent:
+        return _advice.explain_client_retry()
+    allows_repeat = tool.repeats is Repeat.DEDUPLICATED or _advice.is_idempotent(tool)
+    if not record.was_looked_up and (is_absent or not allows_repeat):
+        return _advice.explain_false_decline(tool)
+    if result.undone_after_commit and not is_absent:
+        return _advice.explain_wrong_recovered_result()
+    if evaluator.baseline.injector.http.writes.get(fault.step, 0) > 1:
+        return _advice.explain_several_writes()
+    return _advice.explain_missed_effect(tool) if is_absent else _advice.explain_duplicate(tool)
