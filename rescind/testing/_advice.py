@@ -107,7 +107,7 @@ def explain_ineffective_undo() -> str:
     """Advise on a compensation that returned, and left its step's effect or a part of it."""
     return (
         "The compensation returned, but this remains. Make it undo all of the call's work, check its response, and "
-        "send its own idempotency key instead of the call's"
+        "send its own idempotency key instead of the call's. If this is only history, leave it out of `world`"
     )
 
 
@@ -143,7 +143,10 @@ def explain_false_decline(tool: AnyTool) -> str:
         return f"{problem}. Do not list {names}, and {kind.format_replacement(tool, kind.catch_alls)}"
     if not _is_activity(tool):
         return f"{problem}. {_RAISE}. Raise `Refused` or `NothingHappened` only if the provider has declined"
-    return f"{problem}. {_RAISE}. Let `rejected`, `refused`, `failed_if` and the classifier match only real declines"
+    return (
+        f"{problem}. {_RAISE}. Let `rejected`, `refused`, `failed_if` and the classifier match only real declines. If "
+        "one error class covers every status, classify it with `http.proves_status`"
+    )
 
 
 def explain_several_writes() -> str:

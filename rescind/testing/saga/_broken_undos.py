@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable
-from dataclasses import dataclass
 
 from temporalio.exceptions import ApplicationError
 
@@ -15,51 +14,39 @@ from rescind.testing import _advice
 from rescind.testing.saga._names import INJECTED_PREFIX, UNDO_PREFIX
 
 
-@dataclass(slots=True)
-class UndoError:
-    """The retried error of a compensation.
-
-    Attributes:
-        message: The latest such error.
-        since: The monotonic time of the first.
-        is_retried: False once the step has been left to an operator.
-    """
-
-    message: str
-    since: float
-    is_retried: bool = True
-
-
 class UndoHistory:
     """How one run's compensations have ended, by their display names.
 
     Attributes:
-        errors: Those that were retried after an error, or because the lookup did not confirm them, and never succeeded.
+        errors: The latest error of each that was retried and has not succeeded. An unconfirmed undo counts as an error.
+        seconds: For each of those that was then left to an operator, the time since its first attempt began.
         succeeded: Those that succeeded.
     """
 
     def __init__(self) -> None:
-        self.errors = dict[str, UndoError]()
+        self.errors = dict[str, str]()
+        self.seconds = dict[str, float]()
         self.succeeded = set[str]()
+        self._started = dict[str, float]()
 
     def note_success(self, undo: str) -> None:
         """Record an attempt that succeeded."""
         self.errors.pop(undo, None)
         self.succeeded.add(undo)
 
-    def note_failure(self, undo: str, error: Exception) -> None:
-        """Record an attempt that failed. One that only waited, or failed by injection, says nothing about the undo."""
+    def note_failure(self, undo: str, error: Exception, started: float) -> None:
+        """Record an attempt that began at a monotonic time and failed. A mere wait or an injected error is ignored."""
+        started = self._started.setdefault(undo, started)
         if not isinstance(error, ApplicationError):
             return
-        known = self.errors.get(undo)
-        if known and error.non_retryable:
-            known.is_retried = False
+        if error.non_retryable and undo in self.errors:
+            self.seconds[undo] = time.monotonic() - started
         elif _is_own_failure(error):
-            self.errors[undo] = UndoError(error.message, known.since if known else time.monotonic())
+            self.errors[undo] = error.message
 
     def explain(self) -> str:
-        """Quote the error of each compensation that is still being retried."""
-        return ". ".join(_explain(undo, error) for undo, error in self.errors.items() if error.is_retried)
+        """Quote the error of each compensation that was retried in vain."""
+        return ". ".join(_explain(undo, error) for undo, error in self.errors.items())
 
 
 def _is_own_failure(error: ApplicationError) -> bool:
@@ -71,11 +58,9 @@ def _is_own_failure(error: ApplicationError) -> bool:
     return isinstance(attempt, FailedAttempt) and attempt.state is RecordState.UNDOING
 
 
-def _explain(undo: str, error: UndoError) -> str:
-    is_unconfirmed = error.message.startswith(UNCONFIRMED_UNDO_PREFIX)
-    return _advice.explain_broken_undo(
-        undo.removeprefix(UNDO_PREFIX), error.message, is_unconfirmed=is_unconfirmed
-    )
+def _explain(undo: str, error: str) -> str:
+    is_unconfirmed = error.startswith(UNCONFIRMED_UNDO_PREFIX)
+    return _advice.explain_broken_undo(undo.removeprefix(UNDO_PREFIX), error, is_unconfirmed=is_unconfirmed)
 
 
 def find_broken_undos(histories: Iterable[UndoHistory]) -> dict[str, str]:
@@ -88,9 +73,3 @@ def find_broken_undos(histories: Iterable[UndoHistory]) -> dict[str, str]:
         for undo, error in history.errors.items()
         if undo not in succeeded
     }
-
-
-def has_outlasted_patience(history: UndoHistory, broken: Iterable[str], seconds: float) -> bool:
-    """Return whether one of these compensations has been retried in this run for that long."""
-    errors = filter(None, map(history.errors.get, broken))
-    return any(error.is_retried and time.monotonic() > error.since + seconds for error in errors)

@@ -101,7 +101,7 @@ async def check_saga(
     - A step's permanent failure alerted an operator, because nothing in its declaration showed that the call had no
       effect.
     - A compensation's response was lost, and Rescind could not safely repeat it.
-    - A compensation never succeeded, or ignored an HTTP error, so that its step needed an operator.
+    - A compensation used up its retries and succeeded in no run, so that its step always needed an operator.
 
     Args:
         workflow: The workflow class.
@@ -129,8 +129,8 @@ async def check_saga(
         faults: The faults to inject.
         at_a_time: Maximum number of concurrent runs.
         patience: How long to wait while no run makes progress. Retries and endless polling are not progress. The
-            unfinished runs are then marked `TIME`, and do not pass. If a compensation has never succeeded and is
-            retried for this long, the check fails with its error and makes no further runs.
+            unfinished runs are then marked `TIME`, and do not pass. If a compensation succeeds in no run and has
+            taken this long in one, the check fails with its error and makes no further runs.
         say: Receives a message with the estimated duration.
 
     Returns:
@@ -169,7 +169,7 @@ async def check_saga(
         allowed = _to_step_names(leftovers)
         explorer = FaultExplorer(runner, faults, expected, allowed, _to_step_names(optional))
         # `told` may excuse a run that times out, so the check cannot know that it has failed.
-        runs = await explorer.run_all(baseline, stop_after=None if told else patience.total_seconds())
+        runs = await explorer.run_all(baseline, may_stop=told is None)
         skipped_clients = dict(TRANSPORTS.problems)
     causes = find_change_causes([baseline, *runs])
     oracle = FaultRunEvaluator(
@@ -187,7 +187,7 @@ async def check_saga(
     http = judge_http_runs(explorer.http_runs, oracle)
     has_failed = bool(http.wrong) or not all(point.is_right for point in points)
     notes = list[str]()
-    if explorer.is_stopped:
+    if runner.stopped_by:
         notes.append("stopped early, because a compensation keeps failing")
     elif Fault.HTTP_ERROR in faults:
         notes += _summarize_http_runs(http, list_unreached_steps(runner.finished), skipped_clients)
@@ -329,7 +329,7 @@ def _format_time_estimate(
     waits = {Fault.LOST: 2.0, Fault.KILLED: 3.0 + _IN_FLIGHT_WAIT_SECONDS * bool(baseline.injector.sagas)}
     per_step = (Fault.FAILS, *STEP_FAULTS, *UNDO_FAULTS, Fault.LOOKUP_LAGS, Fault.REPEATED_REQUEST_LOST)
     delays = [waits.get(fault, 1.0) for fault in per_step if fault in faults]
-    http_runs = len(plan_http_runs([baseline])) if Fault.HTTP_ERROR in faults else 0
+    http_runs = len(plan_http_runs([baseline], runner.patience_seconds)) if Fault.HTTP_ERROR in faults else 0
     count = steps * len(delays) + http_runs
     mode = "sequential"
     seconds = count * baseline.seconds + steps * sum(delays)

@@ -95,9 +95,10 @@ class Fault(StrEnum):
       function's writes, the first two and the last are failed. A 504 or 503 also answers the client's identical
       resends, which are not applied. That and the lookup's outage end after five requests or 20 seconds.
 
-      Such a run appears in `SagaCheck.points` only if it fails, and fails only if the step's own effect is wrong. It is
-      left out if it times out, or if a write is repeated with the same `Idempotency-Key` or `ClientToken`, because
-      public fakes ignore those keys.
+      Such a run appears in `SagaCheck.points` only if it fails, and fails only if the step's own effect is wrong. A
+      compensation that ignores its error fails even if the lookup notices that and alerts an operator. Any other run is
+      left out if it times out, or if a write is repeated with the same key, such as `Idempotency-Key` or `ClientToken`,
+      because public fakes ignore those keys. After a timeout, the remaining HTTP errors are left out too.
 
     Leave out `REPEATED` and `REPEATED_REQUEST_LOST` if the application never sees the same input twice.
 
@@ -370,7 +371,7 @@ class FaultInjector:
         except Exception as error:
             self.failures[step] = f"{name}: {error}"
             if isinstance(params, UndoInput):
-                self.undos.note_failure(name, error)
+                self.undos.note_failure(name, error, started)
             raise
         else:
             self.failures.pop(step, None)

@@ -32,7 +32,7 @@ from rescind._core.protocol._remote_calls import BeginRemoteInput, FinishRemoteI
 from rescind._core.protocol._saga_activities import DeclarePivotInput
 from rescind._core.worker._application_calls import WrapperInterceptor
 from rescind.testing.saga._faults import ActivityKey, Fault, FaultInjector, format_numbered_name
-from rescind.testing.saga._http._injector import enter_application_function
+from rescind.testing.saga._http._injector import watch_application_function
 
 _POSITION_HEADER = "rescind-testing-place"
 
@@ -69,8 +69,10 @@ class _FaultActivityInbound(WrapperInterceptor):
         self._runs = runs
 
     async def execute_activity(self, input: ExecuteActivityInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
-        with enter_application_function():  # this has an effect only on the second pass
-            return await super().execute_activity(input)
+        function = watch_application_function(input.fn)  # this has an effect only on the second pass
+        return await super().execute_activity(
+            input if function is input.fn else dataclasses.replace(input, fn=function)
+        )
 
     async def intercept(self, call: ExecuteActivityInput) -> Any:
         params = next(iter(call.args), None)

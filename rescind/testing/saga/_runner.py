@@ -96,7 +96,7 @@ class WorkflowUnderTest:
 
 
 class CheckStopped(Exception):
-    """`FaultRunner.stop` was called, so no further run is made."""
+    """A run has met `FaultRunner.stop_if`, so no further run is made."""
 
 
 class FaultRunner:
@@ -104,6 +104,9 @@ class FaultRunner:
 
     Attributes:
         finished: The runs that have ended, in that order.
+        stop_if: Receives each finished run. If it returns True, the open runs time out immediately, and they and all
+            later runs raise `CheckStopped`.
+        stopped_by: The run for which it did.
     """
 
     def __init__(self, client: Client, application: WorkflowUnderTest, concurrency: int) -> None:
@@ -111,11 +114,13 @@ class FaultRunner:
         self.concurrency = concurrency if _is_snapshot_per_run(application.world) else 1
         self.can_keep_pending = isinstance(cast("object", application.world), SupportsPendingEffect)
         self.baseline_seconds: Mapping[ActivityKey, float] = {}
+        self.patience_seconds = application.patience.seconds
         self.finished = list[RunResult]()
+        self.stop_if: Callable[[RunResult], bool] = lambda _: False
+        self.stopped_by: RunResult | None = None
         self._client = client
         self._application = application
         self._slots = asyncio.Semaphore(self.concurrency)
-        self._is_stopped = False
 
     async def run_once(
         self, plan: dict[ActivityKey, Fault], *, undo_after: bool = False, http_fault: HttpFault | None = None
@@ -125,7 +130,7 @@ class FaultRunner:
             workflow_input = await self._prepare_input()
             workflow_id = self._register_run(plan, workflow_input, http_fault=http_fault)
             result = await self._run_and_compare(workflow_id, workflow_input, undo_after=undo_after)
-            self.finished.append(result)
+            self._note_result(result)
             return result
 
     async def run_repeated(self, plan: dict[ActivityKey, Fault]) -> RunResult:
@@ -136,16 +141,11 @@ class FaultRunner:
             first = await self._run_and_compare(first_id, workflow_input, undo_after=False)
             workflow_id = self._register_run(plan, workflow_input, scope=first_id)
             result = await self._run_and_compare(workflow_id, workflow_input, undo_after=True, repeats=first)
-            self.finished.append(result)
+            self._note_result(result)
             return result
 
-    def stop(self) -> None:
-        """Let the open runs time out now. They and all later runs raise `CheckStopped`."""
-        self._is_stopped = True
-        self._application.patience.expire()
-
     async def wait_for_open_runs(self) -> None:
-        """After `stop`, return once the open runs are in `finished`."""
+        """After a stop, return once the open runs are in `finished`."""
         async with AsyncExitStack() as stack:
             for _ in range(self.concurrency):
                 await stack.enter_async_context(self._slots)
@@ -157,8 +157,14 @@ class FaultRunner:
             yield
             self._raise_if_stopped()
 
+    def _note_result(self, result: RunResult) -> None:
+        self.finished.append(result)
+        if self.stopped_by is None and self.stop_if(result):
+            self.stopped_by = result
+            self._application.patience.expire()
+
     def _raise_if_stopped(self) -> None:
-        if self._is_stopped:
+        if self.stopped_by:
             raise CheckStopped
 
     async def _prepare_input(self) -> Any:
@@ -206,6 +212,8 @@ class FaultRunner:
         is_hung = end.status is WorkflowExecutionStatus.RUNNING
         if is_hung and repeats:  # an application may never see an input twice, so only its rollback is judged
             await _terminate_hung_run(handle)
+        # The fake may have applied the repeated write twice, and an undo would then wait for its lookup in vain.
+        undo_after &= not run.http.record.has_repeated_key
         sagas = (
             SagaStates() if is_hung and not repeats else await self._finish_sagas(run, undo_after=undo_after)
         )

@@ -1,8 +1,10 @@
 """What the value of an application's lookup proves, before the call and after it."""
 
+import functools
 from typing import Any
 
 import pytest
+from temporalio import activity
 
 from rescind import Absent, Applied, Call, Unknown, idempotency_key, undoable, undoable_remote
 from rescind._core.adapters._declaration import get_adapter
@@ -101,3 +103,45 @@ async def test_lookup_is_keyed_as_declared_or_else_if_it_reads_the_key(by_key: A
 def test_lookup_receives_the_arguments_and_the_key_of_the_call() -> None:
     tool, call = declare(lambda customer: f"{customer} {idempotency_key()}")
     assert tool.lookup(call).result.value == "ada rsc-1"
+
+
+class Payments:
+    """An activity with two arguments, and lookups of each shape."""
+
+    @staticmethod
+    @activity.defn(name="charge_for_order")
+    async def charge(customer: str, order: str) -> str:
+        return f"{customer}-{order}"
+
+    def find(self, order: str) -> None: ...
+
+
+def supply_session(function: Any) -> Any:
+    return functools.wraps(function)(lambda *args: function("session", *args))
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("option", ["lookup", "state"])
+@pytest.mark.parametrize(
+    ("function", "is_warned"),
+    [
+        (lambda order: None, True),
+        (lambda order, customer: None, True),
+        (Payments().find, True),
+        (lambda: None, False),
+        (lambda customer: None, False),
+        (lambda customer, order: None, False),
+        (lambda who, what: None, False),
+        (lambda *args: None, False),
+        (functools.partial(lambda session, customer: None, "session"), False),
+        (supply_session(lambda session, customer, order=None: None), False),
+    ],
+)
+def test_parameter_that_is_named_like_another_argument_is_logged_once(option, function, is_warned, caplog):
+    tool = undoable(
+        Payments.charge, undo=lambda: None, idempotent=True, acts_on=("orders/{order}",), **{option: function}
+    )
+    get_adapter(tool).declared.build_tool({"charge_for_order": Payments.charge})  # as a worker does
+    assert ["'order' gets 'customer'" in record.getMessage() for record in caplog.records] == [
+        True
+    ] * is_warned

@@ -1,4 +1,4 @@
-"""`check_saga` warns of a catch-all, whose mistake none of its faults shows."""
+"""`check_saga` warns of a catch-all, also if no chosen fault shows its mistake."""
 
 import uuid
 

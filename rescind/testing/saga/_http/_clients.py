@@ -54,8 +54,8 @@ class HttpClient:
         """Return the classes whose methods are wrapped."""
         raise NotImplementedError
 
-    def is_last(self, _transport: Any, /) -> bool:
-        """Return whether the transport is known to pass no request on to another wrapped one."""
+    def is_last(self, _owner: type, /) -> bool:
+        """Return whether the method of this class is known to pass no request on to another wrapped one."""
         return False
 
     def read_request(self, _transport: Any, request: Any, /, *_args: Any, **_options: Any) -> Request:
@@ -63,7 +63,7 @@ class HttpClient:
         return Request.read(request.method, request.url, request.headers, request.body)
 
     def discard(self, response: Any, /) -> None:
-        """Read a real response to its end, so that the provider has finished."""
+        """Close a real response. Read it first if it has a length, because a stream of events may never end."""
         raise NotImplementedError
 
     def fail(self, failure: Failure, transport: Any, /, *args: Any, **options: Any) -> Any:
@@ -95,9 +95,9 @@ class Httpx(HttpClient):
             *_iter_subclasses(self.library.AsyncBaseTransport),
         ]
 
-    def is_last(self, transport: Any, /) -> bool:
+    def is_last(self, owner: type, /) -> bool:
         """The library's own transports either open a connection or call a fake."""
-        return type(transport).__module__.partition(".")[0] == self.module
+        return owner.__module__.partition(".")[0] == self.module
 
     def read_request(self, _transport: Any, /, request: Any, *_args: Any, **_options: Any) -> Request:
         """See base class."""
@@ -108,11 +108,15 @@ class Httpx(HttpClient):
 
     def discard(self, response: Any, /) -> None:
         """See base class."""
-        response.read()
+        if "content-length" in response.headers:
+            response.read()
+        response.close()
 
     async def discard_async(self, response: Any, /, *_args: Any) -> None:
         """See base class."""
-        await response.aread()
+        if "content-length" in response.headers:
+            await response.aread()
+        await response.aclose()
 
     def fail(self, failure: Failure, _transport: Any, /, *_args: Any, **_options: Any) -> Any:
         """See base class."""
@@ -138,7 +142,7 @@ class Urllib3(HttpClient):
             raise NotImplementedError("version 1 is not supported")
         return [self.library.connection.HTTPConnection]
 
-    def is_last(self, _transport: Any, /) -> bool:
+    def is_last(self, _owner: type, /) -> bool:
         """See base class."""
         return True
 
@@ -158,7 +162,9 @@ class Urllib3(HttpClient):
 
     def discard(self, response: Any, /) -> None:
         """See base class."""
-        response.drain_conn()
+        if "content-length" in response.headers:
+            response.drain_conn()
+        response.close()
 
     def fail(self, failure: Failure, connection: Any, /, method: str, *_args: Any, **options: Any) -> Any:
         """See base class."""
@@ -257,7 +263,7 @@ class Aiohttp(HttpClient):
         """See base class."""
         return [self.library.ClientRequest]
 
-    def is_last(self, _transport: Any, /) -> bool:
+    def is_last(self, _owner: type, /) -> bool:
         """See base class."""
         return True
 
@@ -271,7 +277,8 @@ class Aiohttp(HttpClient):
         """See base class."""
         async with response:
             await response.start(*args)
-            await response.read()
+            if "content-length" in response.headers:
+                await response.read()
 
     async def fail_async(self, failure: Failure, request: Any, /, *args: Any, **_options: Any) -> Any:
         """See base class."""

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import functools
 import inspect
 import threading
 import time
-from collections.abc import Callable, Generator
+from collections.abc import Awaitable, Callable, Generator
 from contextlib import contextmanager, nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
+from rescind._core.adapters._signature import AnyFunction, is_async
 from rescind._core.worker._attempt import get_activity_state
 from rescind.evidence import Unproven
 from rescind.testing.saga._http._requests import LOST_RESPONSES, Failure, Injection, Request
@@ -214,7 +216,7 @@ class _Call:
 
     @contextmanager
     def activate(self) -> Generator[_Call]:
-        """Become the hook now, or in `enter_application_function` if the application's interceptors come first."""
+        """Become the hook now, or in `watch_application_function` if the application's interceptors come first."""
         is_intercepted = get_activity_state().application_interceptors is not None
         token = _current_call.set(self)
         try:
@@ -228,12 +230,27 @@ class _Call:
 _current_call = ContextVar[_Call | None]("rescind_watched_call", default=None)
 
 
-@contextmanager
-def enter_application_function() -> Generator[None]:
-    """Surround a function of an `undoable` step, inside the application's interceptors, whose requests are not its."""
+def watch_application_function(function: AnyFunction) -> AnyFunction:
+    """Wrap a function that an `undoable` step is about to call, below the interceptors, whose requests are not its."""
     call = _current_call.get()
-    with use_hook(call) if call else nullcontext():
-        yield
+    if call is None:
+        return function
+
+    async def wait_for(awaitable: Awaitable[object]) -> object:
+        with use_hook(call):
+            return await awaitable
+
+    @functools.wraps(function)
+    async def run_async(*args: object) -> object:
+        return await wait_for(function(*args))
+
+    @functools.wraps(function)
+    def run(*args: object) -> object:
+        with use_hook(call):
+            value = function(*args)
+        return wait_for(value) if inspect.isawaitable(value) else value
+
+    return run_async if is_async(function) else run
 
 
 def _wrap(function: Callable[[Any], Any], observe: Callable[[], Any]) -> Callable[[Any], Any]:

@@ -12,7 +12,7 @@ from rescind.testing.saga._faults import ActivityKey, Fault
 from rescind.testing.saga._http._injector import HttpFault
 from rescind.testing.saga._http._requests import LOST_RESPONSES, Failure
 from rescind.testing.saga._names import UNDO_PREFIX
-from rescind.testing.saga._runner import CheckStopped, FaultRunner, RunResult
+from rescind.testing.saga._runner import FaultRunner, RunResult
 
 _LOG = logging.getLogger(__name__)
 
@@ -30,14 +30,21 @@ class HttpRun(NamedTuple):
         return {**self.source.injector.plan, self.key: Fault.HTTP_ERROR}
 
 
-def plan_http_runs(runs: Sequence[RunResult]) -> list[HttpRun]:
+def plan_http_runs(runs: Sequence[RunResult], patience_seconds: float) -> list[HttpRun]:
     """Return the runs for each step and compensation that has sent a request.
 
-    The runs that test a compensation come last, because a wrong one can keep its run waiting until it times out.
+    The lookups come first, because their runs take longest. The runs that test a compensation come last, because a
+    wrong one can keep its run waiting until it times out.
     """
     planned = list[HttpRun]()
     for name, (source, key) in _find_sources(runs).items():
-        planned += (HttpRun(source, key, fault) for fault in _iter_faults(name, runs))
+        planned += (HttpRun(source, key, fault) for fault in _iter_write_faults(name, runs))
+        tool = source.injector.tools.get(name)
+        # A lookup and an undo after a lost response both wait for a stated `max_provider_delay`.
+        if tool is None or tool.late_for.total_seconds() >= patience_seconds:
+            continue
+        if tool.lookup and _has_sent_request(name, runs):
+            planned.insert(0, HttpRun(source, key, HttpFault(name, Failure.UNAVAILABLE, None)))
         planned += _plan_undo_of_recovered_call(name, source, key, runs)
     return sorted(planned, key=lambda run: run.source.undone_after_commit or run.fault.is_in_undo)
 
@@ -67,8 +74,6 @@ async def _try_run(runner: FaultRunner, planned: HttpRun) -> RunResult | None:
     undo_after = planned.source.undone_after_commit
     try:
         return await runner.run_once(planned.plan, undo_after=undo_after, http_fault=planned.fault)
-    except CheckStopped:
-        raise
     except Exception:  # noqa: BLE001  (the other runs still have their verdicts)
         _LOG.exception(
             "A run with an HTTP error in %s is left out, as are the later ones.", planned.fault.step
@@ -117,15 +122,13 @@ def _has_undone(run: RunResult, undo: str) -> bool:
     return undo in run.injector.undos.succeeded and not has_leftover
 
 
-def _iter_faults(name: str, runs: Sequence[RunResult]) -> Iterator[HttpFault]:
+def _iter_write_faults(name: str, runs: Sequence[RunResult]) -> Iterator[HttpFault]:
     for write in _choose_writes(name, runs):
         if name.startswith(UNDO_PREFIX):
             failures = [Failure.UNAVAILABLE, Failure.CANNOT_CONNECT]
         else:
             failures = [*LOST_RESPONSES, *[Failure.FORBIDDEN] * (write > 1)]
         yield from (HttpFault(name, failure, write) for failure in failures)
-    if _may_look_up_over_http(name, runs):
-        yield HttpFault(name, Failure.UNAVAILABLE, None)
 
 
 def _plan_undo_of_recovered_call(
@@ -154,10 +157,6 @@ def _choose_writes(name: str, runs: Sequence[RunResult]) -> list[int]:
     return sorted({1, min(2, count), count}) if count else []
 
 
-def _may_look_up_over_http(name: str, runs: Sequence[RunResult]) -> bool:
-    """Return whether the step has a lookup, and that or the step has sent a request. Some checks call no lookup."""
-    for run in (each.injector for each in runs):
-        has_sent = name in run.http.lookup_senders or name in run.http.senders
-        if has_sent and name in run.tools and run.tools[name].lookup:
-            return True
-    return False
+def _has_sent_request(name: str, runs: Sequence[RunResult]) -> bool:
+    """Return whether the step or its lookup has. The lookup alone would not do, because some checks never call it."""
+    return any(name in run.injector.http.lookup_senders | run.injector.http.senders for run in runs)

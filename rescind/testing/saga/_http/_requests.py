@@ -17,8 +17,11 @@ _AWS_READ_PREFIXES = ("BatchGet", "Describe", "Get", "List", "Query", "Scan")
 
 _AWS_ACTION = re.compile(r"Action=(\w+)")
 
-_KEY_NAME = re.compile(r"(?i)idempotency[-_]?(key|token)|client[-_]?(request[-_]?)?token")
-"""Matches `Idempotency-Key`, and the names that AWS gives such a key, such as `ClientToken`."""
+_KEY_NAME = re.compile(
+    r"(?i)idempotency[-_]?(key|token)|(client|request|creation)[-_]?token|(client|creator|paypal)[-_]?request[-_]?id"
+    r"|caller[-_]?reference|deduplication[-_]?id"
+)
+"""Matches `Idempotency-Key`, and the names that AWS and PayPal give such a key, such as `ClientToken`."""
 
 
 class Failure(Enum):

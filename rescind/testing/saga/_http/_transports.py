@@ -4,8 +4,8 @@ A wrapper acts only in a context that `use_hook` has set, so it leaves all other
 
 Transports can be nested. For example, one that retries passes each request to one that opens a connection. The failure
 belongs in the innermost, below the retries. A transport counts as innermost if its client knows that, or once it has
-answered a request to the same host by itself, as a fake does. Other requests that a transport sends, such as a fake's
-webhook, are not the step's.
+answered a request by itself, as a fake does, except for the hosts whose requests it has passed on. Other requests that
+a transport sends, such as a fake's webhook, are not the step's.
 """
 
 from __future__ import annotations
@@ -81,12 +81,14 @@ class Transports:
 
     Attributes:
         problems: Why a client gets no faults, by its name.
-        innermost: The class of each transport that has answered by itself, with the request's host.
+        answering: The classes whose method has answered a request by itself.
+        passing_on: The classes whose method has passed a request on, each with that request's host.
     """
 
     def __init__(self) -> None:
         self.problems = dict[str, str]()
-        self.innermost = set[tuple[type, str]]()
+        self.answering = set[type]()
+        self.passing_on = set[tuple[type, str]]()
         self._lock = threading.Lock()
         self._checks = 0
         self._originals = dict[_Method, tuple[type, str, Any]]()
@@ -122,7 +124,7 @@ class Transports:
         self.problems.setdefault(client.name, f"{type(error).__name__}: {error}")
 
     def _wrap_client(self, client: HttpClient) -> None:
-        wrappers: dict[str, Callable[[HttpClient, _Method], _Method]]
+        wrappers: dict[str, Callable[[HttpClient, type, _Method], _Method]]
         wrappers = {client.method: _wrap_send, client.async_method: _wrap_async_send}
         if isinstance(client, Urllib3):
             wrappers = {"getresponse": _wrap_getresponse, "request": _wrap_request}
@@ -132,7 +134,7 @@ class Transports:
         if missing := wrappers.keys() - {name for _, name in methods}:
             raise AttributeError(f"no transport has the method {min(missing)}")
         for owner, name in methods:
-            self._wrap(owner, name, functools.partial(wrappers[name], client))
+            self._wrap(owner, name, functools.partial(wrappers[name], client, owner))
 
     def _wrap(self, owner: type, name: str, wrap: Callable[[_Method], _Method]) -> None:
         original = vars(owner)[name]
@@ -146,7 +148,8 @@ class Transports:
             if vars(owner).get(name) is wrapper:  # a mock that has replaced it must stay
                 setattr(owner, name, original)
         self._originals.clear()
-        self.innermost.clear()
+        self.answering.clear()
+        self.passing_on.clear()
         self.problems.clear()
 
 
@@ -170,18 +173,20 @@ def _bind_like_attribute(attribute: Any) -> _Method:
 
 
 class _Exchange:
-    """One request in one transport.
+    """One request in the method of the transport class `owner`.
 
     Attributes:
         injection: Its failure, if it has one and this transport is the innermost.
         inner_scope: The scope in which the transport's own method runs.
     """
 
-    def __init__(self, client: HttpClient, arguments: tuple[Any, ...], options: dict[str, Any]) -> None:
+    def __init__(
+        self, client: HttpClient, owner: type, arguments: tuple[Any, ...], options: dict[str, Any]
+    ) -> None:
         self.injection: Injection | None = None
         self.inner_scope: _Scope | None = None
         self._client = client
-        self._transport: object = arguments[0]
+        self._owner = owner
         self._scope = scope = _scope.get()
         if scope is None or client.name in TRANSPORTS.problems:
             return
@@ -193,16 +198,21 @@ class _Exchange:
         if scope.outer and scope.outer.endpoint != request.endpoint:
             return
         scope.was_passed_on = True
-        if client.is_last(self._transport) or (type(self._transport), request.host) in TRANSPORTS.innermost:
+        answers = owner in TRANSPORTS.answering and (owner, request.host) not in TRANSPORTS.passing_on
+        if answers or client.is_last(owner):
             self.injection = scope.hook.choose_injection(request)
         else:
             self.inner_scope = _Scope(scope.hook, request)
 
     def note_response(self, response: object) -> None:
-        """Count the request if the transport has answered it by itself. moto returns None if it is turned off."""
+        """Count the request if the transport has answered it by itself. moto passes one on by returning None."""
         inner = self.inner_scope
-        if inner and inner.outer and not inner.was_passed_on and response is not None:
-            TRANSPORTS.innermost.add((type(self._transport), inner.outer.host))
+        if inner is None or inner.outer is None:
+            return
+        if inner.was_passed_on or response is None:
+            TRANSPORTS.passing_on.add((self._owner, inner.outer.host))
+        else:
+            TRANSPORTS.answering.add(self._owner)
             inner.hook.count(inner.outer)
 
     @contextmanager
@@ -224,9 +234,9 @@ def _deliver(outcome: Any) -> Any:
     return outcome
 
 
-def _wrap_send(client: HttpClient, send: _Method) -> _Method:
+def _wrap_send(client: HttpClient, owner: type, send: _Method) -> _Method:
     def wrapper(*arguments: Any, **options: Any) -> Any:
-        exchange = _Exchange(client, arguments, options)
+        exchange = _Exchange(client, owner, arguments, options)
         with _use_scope(exchange.inner_scope):
             if exchange.injection is None:
                 response = send(*arguments, **options)
@@ -241,9 +251,9 @@ def _wrap_send(client: HttpClient, send: _Method) -> _Method:
     return wrapper
 
 
-def _wrap_async_send(client: HttpClient, send: _Method) -> _Method:
+def _wrap_async_send(client: HttpClient, owner: type, send: _Method) -> _Method:
     async def wrapper(*arguments: Any, **options: Any) -> Any:
-        exchange = _Exchange(client, arguments, options)
+        exchange = _Exchange(client, owner, arguments, options)
         with _use_scope(exchange.inner_scope):
             if exchange.injection is None:
                 response = await send(*arguments, **options)
@@ -262,11 +272,11 @@ _pending_failures = WeakKeyDictionary[object, Callable[[_Method], Any]]()
 """For each connection of urllib3 whose request fails, the function that replaces `getresponse`."""
 
 
-def _wrap_request(client: HttpClient, send: _Method) -> _Method:
+def _wrap_request(client: HttpClient, owner: type, send: _Method) -> _Method:
     def wrapper(*arguments: Any, **options: Any) -> Any:
         connection = arguments[0]
         _pending_failures.pop(connection, None)
-        exchange = _Exchange(client, arguments, options)
+        exchange = _Exchange(client, owner, arguments, options)
         injection = exchange.injection
         if injection is None:
             return send(*arguments, **options)
@@ -286,7 +296,7 @@ def _wrap_request(client: HttpClient, send: _Method) -> _Method:
     return wrapper
 
 
-def _wrap_getresponse(_client: HttpClient, getresponse: _Method) -> _Method:
+def _wrap_getresponse(_client: HttpClient, _owner: type, getresponse: _Method) -> _Method:
     def wrapper(connection: object) -> Any:
         fail = _pending_failures.pop(connection, None)
         return fail(getresponse) if fail else getresponse(connection)

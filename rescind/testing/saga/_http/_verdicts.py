@@ -12,6 +12,9 @@ applies:
 
 The rule about the step's own effect leaves out what the workflow does after a real decline. For example, it ships
 without a gift card. The injected permanent failure never led there, because the step's classifier does not know it.
+
+One run fails although it ends with an alert: a compensation has returned after its write failed, and the lookup never
+confirmed the undo. Such a compensation is not retried, so every brief outage would need an operator.
 """
 
 from __future__ import annotations
@@ -40,7 +43,7 @@ class HttpFindings:
         wrong: The runs that failed.
         passed: How many passed.
         left_out: How many show nothing, or were not made.
-        warnings: The mistakes that make a run alert an operator, so that it does not fail.
+        warnings: The steps whose result after a lost response made their compensation fail, which alerts an operator.
     """
 
     wrong: list[Point] = field(default_factory=list[Point])
@@ -54,20 +57,23 @@ def judge_http_runs(
 ) -> HttpFindings:
     """Judge each planned run. One that was not made, or not finished, has no result."""
     findings = HttpFindings()
+    is_reported = evaluator.is_reported or (lambda _: False)
     for planned, result in runs:
         if result is None or result.injector.http.record.request is None:
             findings.left_out += 1
             continue
         point = evaluator.evaluate_run(result)
-        findings.warnings += _warn_of_failed_undo(planned, result)
-        if point.is_right:
-            findings.passed += 1
+        if _is_ignored_undo_error(planned.fault, result) and not is_reported(point):
+            point = replace(point, found=RunVerdict.SILENT, why="only the lookup noticed")
+            findings.wrong.append(_explain_point(point, planned.fault, result, evaluator))
         elif point.found in _WRONG_STATE_VERDICTS and _shows_mistake(planned, result, evaluator):
-            why = "; ".join(filter(None, [_describe_fault(planned.fault, result), point.why]))
-            advice = f"{planned.fault.step}: {_advise(planned.fault, result, evaluator)}"
-            findings.wrong.append(replace(point, why=why, advice=advice))
+            findings.wrong.append(_explain_point(point, planned.fault, result, evaluator))
+        elif point.is_right:
+            findings.passed += 1
         else:
             findings.left_out += 1
+        if _has_undo_failed_on_recovered_result(planned.fault, result):
+            findings.warnings.append(f"{planned.fault.step}: {_advice.explain_wrong_recovered_result()}")
     return findings
 
 
@@ -107,15 +113,22 @@ def _has_wrong_effect(step: str, result: RunResult, evaluator: FaultRunEvaluator
     return any(evaluator.is_caused_by(change, [step]) for change in wrong)
 
 
-def _warn_of_failed_undo(planned: HttpRun, result: RunResult) -> list[str]:
-    """Warn if the failed request has kept the step's compensation from ever succeeding. That alerts an operator."""
-    fault = planned.fault
-    error = result.injector.undos.errors.get(UNDO_PREFIX + fault.step.removeprefix(UNDO_PREFIX))
-    if error and fault.is_in_undo and result.injector.http.record.was_ignored:
-        return [f"{fault.step}: {_advice.explain_ignored_undo_error()}"]
-    if error and not fault.is_in_undo and planned.source.undone_after_commit:
-        return [f"{fault.step}: {_advice.explain_wrong_recovered_result()}"]
-    return []
+def _is_ignored_undo_error(fault: HttpFault, result: RunResult) -> bool:
+    """Return whether a compensation returned although its write failed, and its lookup never confirmed the undo."""
+    run = result.injector
+    return fault.is_in_undo and run.http.record.was_ignored and fault.step in run.undos.errors
+
+
+def _has_undo_failed_on_recovered_result(fault: HttpFault, result: RunResult) -> bool:
+    """Return whether a step recovered from a lost response, and its compensation was then retried in vain."""
+    run = result.injector
+    is_recovered = result.undone_after_commit and not fault.is_in_undo and not run.http.record.has_returned
+    return is_recovered and UNDO_PREFIX + fault.step in run.undos.errors
+
+
+def _explain_point(point: Point, fault: HttpFault, result: RunResult, evaluator: FaultRunEvaluator) -> Point:
+    why = "; ".join(filter(None, [_describe_fault(fault, result), point.why]))
+    return replace(point, why=why, advice=f"{fault.step}: {_advise(fault, result, evaluator)}")
 
 
 def _describe_fault(fault: HttpFault, result: RunResult) -> str:

@@ -1,0 +1,109 @@
+"""A failing check names the fix first."""
+
+import asyncio
+from collections import defaultdict
+from datetime import timedelta
+
+import pytest
+from temporalio.client import WorkflowExecutionStatus
+
+from rescind import undoable
+from rescind.testing import Fault, RunVerdict, SagaNotTried, SagaNotWhole
+from rescind.testing.saga import _runner
+from rescind.testing.saga._faults import FaultInjector
+from rescind.testing.saga._patience import Patience
+from rescind.testing.saga._workflow_result import WorkflowOutcome
+from tests.rescind.http_errors import steps
+
+
+@pytest.fixture
+def endless_waits(monkeypatch):
+    """Only the check's own stop ends a wait, so a short patience cannot time out a healthy run on a busy machine."""
+    limit = Patience.limit
+
+    def extend(patience):
+        patience.seconds = patience.seconds and 200
+        return limit(patience)
+
+    monkeypatch.setattr(Patience, "limit", extend)
+
+
+@pytest.mark.parametrize(
+    ("names", "fix"),
+    [
+        (["wrong_url", "confirm"], "404 Not Found"),
+        pytest.param(["lookup_finds_refunded", "confirm"], "return None", marks=pytest.mark.ci),
+        pytest.param(["wrong_url"], "404 Not Found", marks=pytest.mark.ci),
+    ],
+)
+async def test_broken_undo_stops_the_check_and_is_not_blamed_on_the_machine(check, endless_waits, names, fix):
+    report = await check(*names, faults=tuple(Fault), patience=timedelta(seconds=0.1))
+    assert report.wrong
+    assert all(fix in point.advice and point.found is RunVerdict.RUNNING for point in report.wrong), str(
+        report
+    )
+    assert "stopped early" in str(report)
+    assert "slow machine" not in str(report)
+
+
+@pytest.mark.ci
+async def test_slow_undo_that_succeeds_in_the_end_does_not_stop_the_check(check, endless_waits):
+    report = await check("slow_undo", "confirm", faults=[Fault.FAILS], patience=timedelta(seconds=0.1))
+    assert len(report.require().points) == 2
+    assert "WARN" not in str(report)
+
+
+@pytest.mark.ci
+async def test_undo_that_gives_up_within_the_patience_passes_with_its_error(check):
+    report = await check("wrong_url", "confirm", faults=[Fault.FAILS])
+    assert report.require().points[-1].found is RunVerdict.TOLD
+    assert ["404" in line for line in str(report).splitlines() if line.startswith("WARN")] == [True]
+
+
+@pytest.mark.parametrize(
+    ("name", "fix"), [("undeclared", "undoable("), ("empty_undo", "compensation returned")]
+)
+async def test_effect_that_outlasts_a_rollback_names_its_cause(check, name, fix):
+    report = await check(name, "confirm", faults=[Fault.FAILS])
+    assert [(point.found, fix in point.advice) for point in report.wrong] == [(RunVerdict.SILENT, True)]
+
+
+async def test_baseline_that_waits_for_approval_names_the_options(check, monkeypatch):
+    """Each run times out as soon as it has asked for the approval."""
+    asked = defaultdict(asyncio.Event)
+    observe = FaultInjector.observe_activity
+
+    def observe_and_tell(run, params):
+        observe(run, params)
+        if run.awaiting_approval:
+            asked[run.scope].set()
+
+    async def time_out_once_asked(handle, _patience):
+        await asked[handle.id].wait()
+        return WorkflowOutcome(WorkflowExecutionStatus.RUNNING)
+
+    monkeypatch.setattr(FaultInjector, "observe_activity", observe_and_tell)
+    monkeypatch.setattr(_runner, "wait_for_outcome", time_out_once_asked)
+    with pytest.raises(SagaNotTried, match=r"http_irreversible.*pivot=.*approved=.*people=") as caught:
+        await check("irreversible")
+    assert "slow machine" not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("name", "is_warned"), [("token", False), ("returns_errors", False), ("unclassified", True)]
+)
+async def test_decline_is_warned_of_only_if_nothing_can_recognize_one(check, name, is_warned):
+    report = await check(name, faults=[Fault.FAILS])
+    (point,) = report.require().points
+    assert "an operator must resolve" in point.why
+    assert ("WARN" in str(report)) is is_warned
+
+
+async def test_misplaced_parameter_comes_first_but_only_if_the_check_fails(check):
+    undoable(steps.pay_for_customer, undo=steps.refund, lookup=steps.find_by_customer, idempotent=False)
+    report = await check("misplaced", faults=[Fault.LOOKUP_LAGS])
+    with pytest.raises(SagaNotWhole) as caught:
+        report.require()
+    for first_line in (str(report).splitlines()[0], str(caught.value).splitlines()[1]):
+        assert "'customer' gets 'order'" in first_line
+    assert "'customer'" not in str(await check("misplaced", faults=[Fault.FAILS]))

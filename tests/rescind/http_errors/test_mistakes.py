@@ -1,0 +1,164 @@
+"""Each kind of HTTP error fails the step that mishandles it, and no correct step."""
+
+import logging
+import uuid
+
+import pytest
+from temporalio.plugin import SimplePlugin
+from temporalio.worker import ActivityInboundInterceptor, Interceptor
+
+from rescind.testing import Fault, RunVerdict, check_saga
+from tests.rescind.http_errors import provider, steps
+
+SILENT, DIFFERENT = RunVerdict.SILENT, RunVerdict.DIFFERENT
+
+
+def in_ci(*values):
+    return pytest.param(*values, marks=pytest.mark.ci)
+
+
+@pytest.mark.parametrize(
+    ("name", "verdict", "requests", "fix"),
+    [
+        ("status_is_decline", SILENT, ["got a 504"], "raise_for_status"),
+        ("timeout_is_decline", SILENT, ["timed out"], "propagate"),
+        ("disconnect_is_decline", SILENT, ["lost its connection"], "propagate"),
+        ("two_writes", SILENT, ["write 2, POST /invoice, got a 403"], "partial=True"),
+        ("undo_ignores_status", SILENT, ["got a 503"], "raise_for_status"),
+        ("undo_ignores_outage", SILENT, ["could not connect"], "propagate"),
+        ("lookup_ignores_status", SILENT, ["the lookup's GET / got a 503"], "propagate"),
+        in_ci("client_retries", DIFFERENT, ["timed out", "lost its connection"], "client's own retries"),
+        in_ci("catch_all", SILENT, ["got a 504"], "proves_status"),
+    ],
+)
+async def test_mistake_fails_only_the_runs_that_show_it(check, name, verdict, requests, fix):
+    report = await check(name, *["confirm"] * name.startswith("undo"))
+    assert report.points == report.wrong
+    assert [(point.fault, point.found) for point in report.wrong] == [(Fault.HTTP_ERROR, verdict)] * len(
+        requests
+    )
+    for point, request in zip(report.wrong, requests, strict=True):
+        assert point.step.endswith(name)
+        assert request in point.why
+        assert fix in point.advice
+        assert any("payment" in change.what or "label" in change.what for change in point.left)
+
+
+async def test_tool_and_the_last_compensation_get_their_errors(check):
+    report = await check("book", faults=[Fault.HTTP_ERROR, Fault.REGRETTED])
+    assert [(point.step, point.found) for point in report.wrong] == [
+        ("book", SILENT),
+        ("undo of book", SILENT),
+    ]
+
+
+async def test_undo_after_a_lost_response_shows_a_wrong_result(check):
+    report = await check("retry_changes_result", faults=[Fault.HTTP_ERROR, Fault.REGRETTED])
+    assert [(point.fault, point.found, point.ended) for point in report.wrong] == [
+        (Fault.HTTP_ERROR, SILENT, "COMPLETED")
+    ]
+
+
+@pytest.mark.parametrize(
+    ("names", "counts"),
+    [
+        (["buy_label", "confirm"], "6 passed"),
+        (["optional_write"], "6 passed, 1 left out"),
+        (["token?", "ship"], "8 passed, 1 left out; no HTTP request was seen in: http_ship"),
+        in_ci(["undo_is_not_repeated", "confirm"], None),
+    ],
+    ids=[
+        "the manual's SDK",
+        "optional write",
+        "optional step",
+        "half an undo alerts",
+    ],
+)
+async def test_correct_step_passes_and_adds_no_point(check, names, counts):
+    report = await check(*names)
+    assert report.points == ()
+    (summary,) = str(report).splitlines()
+    assert summary.endswith(f"HTTP error: {counts}") if counts else "left out" in summary
+
+
+@pytest.mark.ci
+async def test_ignored_error_fails_although_the_lookup_notices_it(check):
+    report = await check("verified_undo_ignores_status", "confirm")
+    assert [(point.found, "raise_for_status" in point.advice) for point in report.wrong] == [(SILENT, True)]
+
+
+async def test_fake_that_ignores_a_key_is_not_waited_for_in_an_undo(check):
+    report = await check("client_retries_with_key", faults=[Fault.HTTP_ERROR, Fault.REGRETTED])
+    assert str(report.require()).endswith("4 passed, 3 left out")
+    assert "WARN" not in str(report)
+
+
+class Audit(Interceptor):
+    """Writes before and after each activity, and would fail it if a write failed."""
+
+    def __init__(self):
+        self.statuses = []
+
+    def send(self):
+        self.statuses.append(None)
+        position = len(self.statuses) - 1
+        self.statuses[position] = steps.api.post("/audit").status_code
+
+    def intercept_activity(self, next):  # noqa: A002  (Temporal's own parameter name)
+        send = self.send
+
+        class Inbound(ActivityInboundInterceptor):
+            async def execute_activity(self, call):
+                send()
+                try:
+                    return await super().execute_activity(call)
+                finally:
+                    send()
+
+        return Inbound(next)
+
+
+async def test_interceptors_state_reader_and_alert_channel_are_left_alone(connect_app):
+    audit = Audit()
+
+    class Channel:
+        name = "audit"
+
+        async def send(self, alert):
+            alerts.append(alert)
+            audit.send()
+
+    def read_state(arguments):
+        audit.send()
+        return provider.list_kinds(arguments[0])
+
+    alerts = []
+    client = await connect_app(own_namespace="audited", alerts=[Channel()])
+    report = await check_saga(
+        steps.RunSteps,
+        lambda: (uuid.uuid4().hex, ["one_attempt"]),
+        read_state,
+        activities=steps.ACTIVITIES,
+        temporal=client,
+        worker={"interceptors": [audit], "plugins": [SimplePlugin("audit", interceptors=[audit])]},
+        faults=[Fault.HTTP_ERROR],
+    )
+    assert str(report.require()).endswith("3 passed")
+    assert alerts
+    assert set(audit.statuses) == {200}
+
+
+async def test_running_out_of_inputs_fails_no_run(checked_client, caplog):
+    orders = [uuid.uuid4().hex for _ in range(4)]  # the baseline takes two, and the permanent failure one
+    report = await check_saga(
+        steps.RunSteps,
+        lambda: (orders.pop(), ["correct"]),
+        lambda arguments: provider.list_kinds(arguments[0]),
+        activities=steps.ACTIVITIES,
+        temporal=checked_client,
+        faults=[Fault.HTTP_ERROR],
+    )
+    assert str(report.require()).endswith("1 passed, 3 left out")
+    assert any(
+        record.levelno == logging.ERROR and record.exc_info[0] is IndexError for record in caplog.records
+    )
