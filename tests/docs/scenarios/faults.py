@@ -86,7 +86,10 @@ async def test_stock_and_http(check, rescind_test_ledger):
 
     async with serve(provider.app) as os.environ["PAYMENTS_URL"]:
         activities = [buy.reserve, buy.release, buy.charge, buy.refund]
-        await check(buy.Buy, new_order, read_order, activities=activities, undone=["take_item", "charge"])
+        report = await check(
+            buy.Buy, new_order, read_order, activities=activities, undone=["take_item", "charge"]
+        )
+    assert "HTTP error: 7 passed;" in str(report)
 
 
 @pytest.fixture
