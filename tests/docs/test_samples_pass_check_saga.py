@@ -81,6 +81,9 @@ CHECKED_BY = {
     "rescind/testing/test_catch_all_warning.py::test_report_warns_until_the_classifier_replaces_the_catch_all": {
         "first-saga": "http_checkout.py:PayOverHttp"
     },
+    "rescind/http_errors/test_mistakes.py::test_correct_step_passes_and_adds_no_point": {
+        "errors": "labels.py"
+    },
     "docs/test_existing_application_page.py::test_transfer_passes_check_saga": {
         "existing-application": "activities.py workflows.py:SendMoney"
     },
