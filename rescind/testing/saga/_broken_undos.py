@@ -7,6 +7,7 @@ from collections.abc import Iterable
 
 from temporalio.exceptions import ApplicationError
 
+from rescind._core.contract._models import Grade, Restoration
 from rescind._core.protocol._payloads import EFFECT_REMAINS_FAILURE_TYPE, FailedAttempt
 from rescind._core.protocol._states import RecordState
 from rescind._core.worker._undo_errors import UNCONFIRMED_UNDO_PREFIX
@@ -20,7 +21,7 @@ class UndoHistory:
     Attributes:
         errors: The latest error of each that was retried and has not succeeded. An unconfirmed undo counts as an error.
         seconds: For each of those that was then left to an operator, the time since its first attempt began.
-        succeeded: Those that succeeded.
+        succeeded: Those that have undone an effect.
     """
 
     def __init__(self) -> None:
@@ -28,16 +29,24 @@ class UndoHistory:
         self.seconds = dict[str, float]()
         self.succeeded = set[str]()
         self._started = dict[str, float]()
+        self._is_closed = False
 
-    def note_success(self, undo: str) -> None:
-        """Record an attempt that succeeded."""
+    def close(self) -> None:
+        """Ignore later attempts. Once the test has reset its fake, a reconciliation takes the step for undone."""
+        self._is_closed = True
+
+    def note_success(self, undo: str, restoration: object) -> None:
+        """Record an attempt that succeeded. One that had nothing to undo does not show that the compensation works."""
+        if self._is_closed:
+            return
         self.errors.pop(undo, None)
-        self.succeeded.add(undo)
+        if not (isinstance(restoration, Restoration) and restoration.grade is Grade.NOTHING):
+            self.succeeded.add(undo)
 
     def note_failure(self, undo: str, error: Exception, started: float) -> None:
         """Record an attempt that began at a monotonic time and failed. A mere wait or an injected error is ignored."""
         started = self._started.setdefault(undo, started)
-        if not isinstance(error, ApplicationError):
+        if self._is_closed or not isinstance(error, ApplicationError):
             return
         if error.non_retryable and undo in self.errors:
             self.seconds[undo] = time.monotonic() - started

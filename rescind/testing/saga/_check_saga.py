@@ -130,7 +130,8 @@ async def check_saga(
         at_a_time: Maximum number of concurrent runs.
         patience: How long to wait while no run makes progress. Retries and endless polling are not progress. The
             unfinished runs are then marked `TIME`, and do not pass. If a compensation succeeds in no run and has
-            taken this long in one, the check fails with its error and makes no further runs.
+            taken this long in one, the check fails with its error and makes no further runs. It does not stop early
+            if `told` is given.
         say: Receives a message with the estimated duration.
 
     Returns:

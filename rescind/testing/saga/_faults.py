@@ -84,8 +84,9 @@ class Fault(StrEnum):
     - `HTTP_ERROR`, "HTTP error": One request of an `undoable` step or a `Tool` fails inside its HTTP client, below the
       client's retries, so that the step's own error handling runs. There is a run for each of these cases:
 
-      - The provider applies a write, but the client gets a 504, times out, or loses its connection. With
-        `REGRETTED`, one such saga is then undone, which shows whether the step has recovered the right result.
+      - The provider applies a write, but the client gets a 504, times out, or loses its connection. With `REGRETTED`,
+        one such saga is then undone, which shows whether the step has recovered the right result. That undo is skipped
+        if the step has sent an idempotency key twice.
       - A write that is not the call's first gets a 403.
       - A compensation's write gets a 503, or cannot connect. To test the last step's compensation, include `REGRETTED`
         or `CANCELLED`.
@@ -95,10 +96,10 @@ class Fault(StrEnum):
       function's writes, the first two and the last are failed. A 504 or 503 also answers the client's identical
       resends, which are not applied. That and the lookup's outage end after five requests or 20 seconds.
 
-      Such a run appears in `SagaCheck.points` only if it fails, and fails only if the step's own effect is wrong. A
-      compensation that ignores its error fails even if the lookup notices that and alerts an operator. Any other run is
-      left out if it times out, or if a write is repeated with the same key, such as `Idempotency-Key` or `ClientToken`,
-      because public fakes ignore those keys. After a timeout, the remaining HTTP errors are left out too.
+      A run with an HTTP error appears in `SagaCheck.points` only if it fails, and fails only if the step's own effect
+      is wrong. It is left out if a write is repeated with the same key, such as `Idempotency-Key` or `ClientToken`,
+      because public fakes ignore those keys. If it times out, it is left out with all that have not started. But a
+      compensation that ignores its error fails even if the run times out or alerts an operator.
 
     Leave out `REPEATED` and `REPEATED_REQUEST_LOST` if the application never sees the same input twice.
 
@@ -376,7 +377,7 @@ class FaultInjector:
         else:
             self.failures.pop(step, None)
             if isinstance(params, UndoInput):
-                self.undos.note_success(name)
+                self.undos.note_success(name, result)
             return result
         finally:
             self.durations[step] = max(self.durations.get(step, 0), time.monotonic() - started)

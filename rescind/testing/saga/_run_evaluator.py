@@ -133,7 +133,7 @@ class FaultRunEvaluator:
     def evaluate_run(self, result: RunResult) -> Point:
         """Return the verdict for one run."""
         point = self._build_point(result)
-        if point.found in _REPORTABLE_VERDICTS and self.is_reported and self.is_reported(point):
+        if point.found in _REPORTABLE_VERDICTS and self.is_reported_by_application(point):
             return replace(point, found=RunVerdict.TOLD)
         if result.has_timed_out and not point.is_right:
             # The run was cut short, so its final state shows nothing.
@@ -144,6 +144,10 @@ class FaultRunEvaluator:
         if was_slow and point.found in _INCONCLUSIVE_VERDICTS:
             return replace(point, advice=TIMEOUT_ADVICE)  # a step without a fault was too slow
         return point
+
+    def is_reported_by_application(self, point: Point) -> bool:
+        """Return whether the test's `told` says that the application has alerted someone."""
+        return bool(self.is_reported and self.is_reported(point))
 
     def _build_point(self, result: RunResult) -> Point:
         """Judge a run, and name its fault.
@@ -329,7 +333,7 @@ class FaultRunEvaluator:
     def _advise_on_ineffective_undo(self, result: RunResult) -> str:
         """Name a step that counts as undone by its compensation, although a change of its own remains."""
         for step in sorted(result.sagas.undone_steps.difference(self.leftovers)):
-            was_compensated = UNDO_PREFIX + step in result.injector.undos.succeeded
+            was_compensated = UNDO_PREFIX + step in result.injector.steps.values()
             if was_compensated and any(self._is_caused_only_by(change, [step]) for change in result.changes):
                 return f"{UNDO_PREFIX}{step}: {_advice.explain_ineffective_undo()}"
         return ""

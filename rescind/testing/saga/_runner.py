@@ -217,6 +217,7 @@ class FaultRunner:
         sagas = (
             SagaStates() if is_hung and not repeats else await self._finish_sagas(run, undo_after=undo_after)
         )
+        run.undos.close()
         differences = diff_snapshots(before, await _take_snapshot(self._application.world, workflow_input))
         calls = find_bypassed_calls(self._client, workflow_id, handle.first_execution_run_id, run.intercepted)
         bypassed = tuple([call async for call in calls if call.has_run or is_hung])

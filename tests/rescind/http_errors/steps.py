@@ -186,6 +186,15 @@ declare(
     verify_within=timedelta(seconds=1),
 )
 declare("slow_undo", undo=fail_twice_then_remove)
+declare(
+    "get_or_create_with_wrong_url",
+    lambda order: next(iter(search(order=order)), None) or pay(order),
+    lambda *_: api.delete("/no/such/path").raise_for_status(),
+    lookup=lambda order: next(iter(search(order=order)), None),
+    lookup_by_key=False,
+    effect_id=lambda args, _: args.order,
+    undo_retries=Retries(tries=2),
+)
 declare("one_attempt", idempotent=False)
 declare("empty_undo", undo=lambda *_: None)
 declare("irreversible", undo=None, undoes_remainder=False, risk=Risk.HIGH)

@@ -6,10 +6,14 @@ from datetime import timedelta
 
 import pytest
 from temporalio.client import WorkflowExecutionStatus
+from temporalio.exceptions import ApplicationError
 
-from rescind import undoable
+from rescind import Restoration, undoable
+from rescind._core.protocol._payloads import FailedAttempt
+from rescind._core.protocol._states import RecordState
 from rescind.testing import Fault, RunVerdict, SagaNotTried, SagaNotWhole
 from rescind.testing.saga import _runner
+from rescind.testing.saga._broken_undos import UndoHistory, find_broken_undos
 from rescind.testing.saga._faults import FaultInjector
 from rescind.testing.saga._patience import Patience
 from rescind.testing.saga._workflow_result import WorkflowOutcome
@@ -33,6 +37,7 @@ def endless_waits(monkeypatch):
     [
         (["wrong_url", "confirm"], "404 Not Found"),
         pytest.param(["lookup_finds_refunded", "confirm"], "return None", marks=pytest.mark.ci),
+        pytest.param(["get_or_create_with_wrong_url", "confirm"], "404 Not Found", marks=pytest.mark.ci),
         pytest.param(["wrong_url"], "404 Not Found", marks=pytest.mark.ci),
     ],
 )
@@ -44,6 +49,17 @@ async def test_broken_undo_stops_the_check_and_is_not_blamed_on_the_machine(chec
     )
     assert "stopped early" in str(report)
     assert "slow machine" not in str(report)
+
+
+def test_only_an_undo_that_did_something_during_its_run_counts_as_working():
+    failing, idle, late, working = (UndoHistory() for _ in range(4))
+    failing.note_failure("undo of pay", ApplicationError("404", FailedAttempt(state=RecordState.UNDOING)), 0)
+    idle.note_success("undo of pay", Restoration.nothing("the effect existed before the call"))
+    late.close()
+    for history in (late, working):
+        history.note_success("undo of pay", Restoration.exact())
+    assert list(find_broken_undos([failing, idle, late])) == ["undo of pay"]
+    assert find_broken_undos([failing, working]) == {}
 
 
 @pytest.mark.ci

@@ -87,6 +87,12 @@ async def test_ignored_error_fails_although_the_lookup_notices_it(check):
     assert [(point.found, "raise_for_status" in point.advice) for point in report.wrong] == [(SILENT, True)]
 
 
+@pytest.mark.ci
+async def test_leftover_may_ignore_the_error_of_its_compensation(check):
+    name = "verified_undo_ignores_status"
+    assert (await check(name, "confirm", leftovers=[f"http_{name}"])).wrong == ()
+
+
 async def test_fake_that_ignores_a_key_is_not_waited_for_in_an_undo(check):
     report = await check("client_retries_with_key", faults=[Fault.HTTP_ERROR, Fault.REGRETTED])
     assert str(report.require()).endswith("4 passed, 3 left out")

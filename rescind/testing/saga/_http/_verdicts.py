@@ -19,7 +19,7 @@ confirmed the undo. Such a compensation is not retried, so every brief outage wo
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 
 from rescind._core.contract._models import Repeat
@@ -57,13 +57,14 @@ def judge_http_runs(
 ) -> HttpFindings:
     """Judge each planned run. One that was not made, or not finished, has no result."""
     findings = HttpFindings()
-    is_reported = evaluator.is_reported or (lambda _: False)
     for planned, result in runs:
         if result is None or result.injector.http.record.request is None:
             findings.left_out += 1
             continue
         point = evaluator.evaluate_run(result)
-        if _is_ignored_undo_error(planned.fault, result) and not is_reported(point):
+        if _is_ignored_undo_error(
+            planned.fault, result, evaluator.leftovers
+        ) and not evaluator.is_reported_by_application(point):
             point = replace(point, found=RunVerdict.SILENT, why="only the lookup noticed")
             findings.wrong.append(_explain_point(point, planned.fault, result, evaluator))
         elif point.found in _WRONG_STATE_VERDICTS and _shows_mistake(planned, result, evaluator):
@@ -113,10 +114,12 @@ def _has_wrong_effect(step: str, result: RunResult, evaluator: FaultRunEvaluator
     return any(evaluator.is_caused_by(change, [step]) for change in wrong)
 
 
-def _is_ignored_undo_error(fault: HttpFault, result: RunResult) -> bool:
+def _is_ignored_undo_error(fault: HttpFault, result: RunResult, leftovers: Collection[str]) -> bool:
     """Return whether a compensation returned although its write failed, and its lookup never confirmed the undo."""
     run = result.injector
-    return fault.is_in_undo and run.http.record.was_ignored and fault.step in run.undos.errors
+    if not fault.is_in_undo or fault.step.removeprefix(UNDO_PREFIX) in leftovers:
+        return False
+    return run.http.record.was_ignored and not run.http.record.is_abandoned and fault.step in run.undos.errors
 
 
 def _has_undo_failed_on_recovered_result(fault: HttpFault, result: RunResult) -> bool:
