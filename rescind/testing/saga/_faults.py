@@ -92,14 +92,15 @@ class Fault(StrEnum):
         or `CANCELLED`.
       - The call's response is lost, and the lookup gets a 503.
 
-      Every request counts as a write, except for GET, HEAD, OPTIONS and AWS's reads, such as `DescribeServices`. Of a
-      function's writes, the first two and the last are failed. A 504 or 503 also answers the client's identical
+      Every request counts as a write, except for GET, HEAD, OPTIONS and AWS's usual reads, such as `DescribeServices`.
+      Of a function's writes, the first two and the last are failed. A 504 or 503 also answers the client's identical
       resends, which are not applied. That and the lookup's outage end after five requests or 20 seconds.
 
       A run with an HTTP error appears in `SagaCheck.points` only if it fails, and fails only if the step's own effect
       is wrong. It is left out if a write is repeated with the same key, such as `Idempotency-Key` or `ClientToken`,
-      because public fakes ignore those keys. If it times out, it is left out with all that have not started. But a
-      compensation that ignores its error fails even if the run times out or alerts an operator.
+      because public fakes ignore those keys. If it times out, it is left out with all that have not started. But if a
+      compensation ignores its error and the lookup never confirms the undo, the run fails despite a timeout or an
+      alert, unless `leftovers` or `told` excuses it.
 
     Leave out `REPEATED` and `REPEATED_REQUEST_LOST` if the application never sees the same input twice.
 

@@ -57,6 +57,7 @@ def judge_http_runs(
 ) -> HttpFindings:
     """Judge each planned run. One that was not made, or not finished, has no result."""
     findings = HttpFindings()
+    suspects = list[str]()
     for planned, result in runs:
         if result is None or result.injector.http.record.request is None:
             findings.left_out += 1
@@ -74,7 +75,11 @@ def judge_http_runs(
         else:
             findings.left_out += 1
         if _has_undo_failed_on_recovered_result(planned.fault, result):
-            findings.warnings.append(f"{planned.fault.step}: {_advice.explain_wrong_recovered_result()}")
+            suspects.append(planned.fault.step)
+    # In a step that has failed, a duplicate may have kept the undo from succeeding.
+    failed = {point.step for point in findings.wrong}
+    advice = _advice.explain_wrong_recovered_result()
+    findings.warnings = [f"{step}: {advice}" for step in suspects if step not in failed]
     return findings
 
 
