@@ -60,7 +60,7 @@ class HttpClient:
 
     def read_request(self, _transport: Any, request: Any, /, *_args: Any, **_options: Any) -> Request:
         """Describe the request, given the arguments of the transport's method."""
-        return Request.read(request.method, request.url, request.headers, request.body)
+        raise NotImplementedError
 
     def discard(self, response: Any, /) -> None:
         """Close a real response. Read it first if it has a length, because a stream of events may never end."""

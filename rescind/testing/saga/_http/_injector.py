@@ -138,9 +138,8 @@ class HttpInjector:
             with call.activate():
                 yield
         except Exception:
-            if (
-                call.has_fault
-            ):  # the lookup has let the error propagate, so a longer outage shows nothing more
+            # The lookup has let the error propagate, so a longer outage shows nothing more.
+            if call.has_fault:
                 self._outage.end()
             raise
 

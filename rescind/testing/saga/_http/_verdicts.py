@@ -63,9 +63,8 @@ def judge_http_runs(
             findings.left_out += 1
             continue
         point = evaluator.evaluate_run(result)
-        if _is_ignored_undo_error(
-            planned.fault, result, evaluator.leftovers
-        ) and not evaluator.is_reported_by_application(point):
+        is_ignored = _is_ignored_undo_error(planned.fault, result, evaluator.leftovers)
+        if is_ignored and not evaluator.is_reported_by_application(point):
             point = replace(point, found=RunVerdict.SILENT, why="only the lookup noticed")
             findings.wrong.append(_explain_point(point, planned.fault, result, evaluator))
         elif point.found in _WRONG_STATE_VERDICTS and _shows_mistake(planned, result, evaluator):
@@ -90,10 +89,9 @@ def _shows_mistake(planned: HttpRun, result: RunResult, evaluator: FaultRunEvalu
         return False
     if not planned.fault.is_in_undo and _has_done_without_write(planned.fault, result):
         return False
-    # An effect that is also wrong without the failed request is another run's finding.
-    return _has_wrong_effect(step, result, evaluator) and not _has_wrong_effect(
-        step, planned.source, evaluator
-    )
+    if _has_wrong_effect(step, planned.source, evaluator):  # that is the finding of another run
+        return False
+    return _has_wrong_effect(step, result, evaluator)
 
 
 def _has_done_without_write(fault: HttpFault, result: RunResult) -> bool:
