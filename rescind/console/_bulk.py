@@ -28,6 +28,7 @@ from rescind._operator._bulk_run import BulkResult, BulkRun, TargetT
 from rescind._operator._cases import CaseKind, compute_case_id, format_count, list_cases
 from rescind._operator._connection import Server, fetch_namespace_id
 from rescind._operator._tool_names import resolve_ledger_tool
+from rescind.console._drafts import Draft
 from rescind.console._guards import read_form
 from rescind.console._rendering import TEMPLATES, build_url
 from rescind.console._visit import Visit
@@ -99,8 +100,16 @@ class _BulkPages(Generic[TargetT]):
                 403,
                 "The console cannot prove these decisions to the workers. Nothing was sent. Use the command line.",
             )
-        fields = {name: value.strip() for name, value in fields.items() if value.strip()}
-        form = visit.parse(_BulkForm, fields | ({"who": visit.session.name} if visit.session.name else {}))
+        values = {name: value.strip() for name, value in fields.items() if value.strip()}
+        try:
+            form = visit.parse(
+                _BulkForm, values | ({"who": visit.session.name} if visit.session.name else {})
+            )
+        except HTTPException as error:
+            draft, query = Draft(fields, error.detail), visit.request.url.query
+            if preview := await visit.show_draft(self.show_preview, query, draft, error.status_code):
+                return preview
+            raise
         targets = [
             target
             for target in await self._find_targets(visit, form)

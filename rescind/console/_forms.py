@@ -60,6 +60,8 @@ class DecisionForm(BaseModel):
         result_fields: The same as one text per field, by the field's position.
         seconds: For `hold`, its duration.
         is_sure: For `resolve` and `confirm`, that the operator has seen the lookup's disagreement.
+        is_forward: For `hold`, that the page was about doing the step manually. It only selects that page again.
+        form_id: The form to fill in again if the decision is refused.
     """
 
     action: Verdict | Action | Literal["undo", "release", "keep", "resume"]
@@ -73,6 +75,8 @@ class DecisionForm(BaseModel):
     result_fields: dict[int, str] = Field(default={})
     seconds: int | None = None
     is_sure: bool = False
+    is_forward: bool = False
+    form_id: str | None = None
 
     @model_validator(mode="before")
     @classmethod
@@ -81,6 +85,12 @@ class DecisionForm(BaseModel):
             name.removeprefix("result."): fields[name] for name in fields if name.startswith("result.")
         }
         return {**fields, "result_fields": numbered} if numbered else fields
+
+    def to_fields(self) -> dict[str, str]:
+        """Return the values under the names with which a browser submits them."""
+        values = self.model_dump(mode="json", exclude_defaults=True, exclude={"result_fields"})
+        values |= {f"result.{position}": text for position, text in self.result_fields.items()}
+        return {name: str(value) for name, value in values.items()}
 
     def parse_result(self, effect: OpenEffect) -> JsonValue:
         """Return the result that the operator entered, or None. Raise `Stopped` if it is not valid JSON."""

@@ -1,6 +1,8 @@
 """One request to the console, with its session and the means to answer it."""
 
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
 from pydantic import BaseModel, ValidationError
@@ -9,9 +11,11 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from rescind._core.contract._errors import format_validation_errors, truncate_text
+from rescind._operator._errors import Stopped
 from rescind.console._backend import Backend
 from rescind.console._config import ConsoleConfig
 from rescind.console._cookies import NOTICE_COOKIE, Notice, Session
+from rescind.console._drafts import Draft
 from rescind.console._rendering import TEMPLATES
 from rescind.identity import LoginVerifier
 
@@ -29,6 +33,7 @@ class Visit:
     config: ConsoleConfig
     backend: Backend
     verifier: LoginVerifier | None
+    draft: Draft = field(default_factory=Draft)
 
     def parse(self, model: type[ModelT], form: dict[str, str] | None = None) -> ModelT:
         """Validate the query parameters together with a form's fields, or raise `HTTPException`."""
@@ -44,13 +49,32 @@ class Visit:
         common = {
             "config": self.config,
             "session": self.session,
-            "notice": notice,
+            "notice": Notice(text=self.draft.problem) if self.draft.problem else notice,
+            "draft": self.draft,
             "path": self.request.url.path,
         }
         response = HTMLResponse(TEMPLATES.get_template(template).render(common | context), status)
         if notice:
             NOTICE_COOKIE.delete(self.config, response)
         return response
+
+    async def show_draft(
+        self, show_page: Callable[["Visit"], Awaitable[Response]], query: str, draft: Draft, status: int
+    ) -> Response | None:
+        """Return the page for `query` with a refused form filled in, or None if the page does not have that form.
+
+        A page loses the form when its subject changes, for example when another operator resolves the step. A request
+        without a form's ID, such as a script's, gets None too.
+        """
+        if not draft.fields.get("form_id"):
+            return None
+        request = Request({**self.request.scope, "query_string": query.encode()})
+        with suppress(Stopped):  # a preview has failed, which must not hide the reason for the refusal
+            response = await show_page(replace(self, request=request, draft=draft))
+            if draft.is_restored:
+                response.status_code = status
+                return response
+        return None
 
     def redirect(self, path: str, notice: str, *, is_success: bool = False) -> Response:
         """Redirect to a page that shows `notice`, so that reloading it repeats nothing."""

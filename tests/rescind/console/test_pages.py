@@ -38,6 +38,7 @@ from tests.rescind.console.site import (
 from tests.rescind.console.workflows import RunSteps
 from tests.rescind.encryption import vault
 from tests.rescind.sagas import Sagas, eventually
+from tests.rescind.test_console_forms import read_form
 from tests.rescind.toy_world import MAKE_BLIND, MAKE_THING, World
 from tests.support.databases import create_database
 
@@ -78,6 +79,20 @@ async def test_decision_is_not_confirmed(site: Site, world: World, web: httpx.As
         page = await log_in(viewer, await viewer.get(case.url), "viewer@example.com")
         page = await log_in(viewer, await submit(viewer, page, action="approve"), "viewer@example.com")
     assert "needs the group oncall" in read_notice(page)[1]
+    assert await case.list_decisions() == []
+
+
+async def test_form_that_is_refused_after_its_login_is_shown_again(
+    site: Site, world: World, web: httpx.AsyncClient
+) -> None:
+    """Only the worker finds that the result lacks a field."""
+    world.plan["make desk"] = ["lose_reply"]
+    case = await site.start(world, "make_blind desk")
+    await site.sagas.failure(case.handle)
+    target, fields = read_form(await web.get(case.url))
+    fields |= {"action": "confirm", "note": "by phone"}
+    page = await log_in(web, await web.post(target, data=fields | {"result": '{"other": 1}'}), ANNA)
+    assert (read_notice(page)[0], read_form(page)) == ("warn", (target, fields))
     assert await case.list_decisions() == []
 
 

@@ -1,0 +1,142 @@
+"""A form that the console refuses comes back with what was typed, unless its subject has changed."""
+
+import html
+import re
+from collections.abc import AsyncIterator
+
+import httpx
+import pytest
+
+from rescind.console._backend import Backend
+from rescind.console._rendering import build_url
+from tests.rescind.conftest import NewWorker
+from tests.rescind.console.site import Case, Site, connect_to, open_client, read_notice, run_console
+from tests.rescind.console.workflows import RunSteps
+from tests.rescind.sagas import Sagas
+from tests.rescind.toy_world import World
+
+NOTE = '"><b>by\u200bphone</b>'
+
+
+@pytest.fixture
+async def site(sagas: Sagas, ledger_dsn: str, new_worker: NewWorker) -> AsyncIterator[Site]:
+    backend = Backend(connect_to(sagas.client), ledger_dsn, "default")
+    async with new_worker(workflows=[RunSteps]), run_console(backend) as config:
+        yield Site(config, sagas, ledger_dsn)
+
+
+@pytest.fixture
+async def web(site: Site) -> AsyncIterator[httpx.AsyncClient]:
+    async with open_client(site.config.url) as client:
+        yield client
+
+
+@pytest.fixture
+async def in_doubt(site: Site, world: World) -> Case:
+    world.plan["make desk"] = ["lose_reply"]
+    case = await site.start(world, "make_blind desk")
+    await site.sagas.failure(case.handle)
+    return case
+
+
+def read_form(page: httpx.Response) -> tuple[str, dict[str, str]]:
+    """Return the target of the page's first decision form, and the values that a browser would submit."""
+    target, form = re.findall(r'(?s)action="([^"]*)" class="decision">(.*?)</form>', page.text)[0]
+    fields = re.findall(r'<input (?:type="hidden" )?name="([^"]*)" value="([^"]*)"', form)
+    fields += re.findall(r'name="(action)" value="([^"]*)" required checked', form)
+    fields += re.findall(r'(?s)<select name="(\w+)">.*?value="(\d+)" selected', form)
+    return html.unescape(target), {name: html.unescape(value) for name, value in fields}
+
+
+async def submit(web: httpx.AsyncClient, page: httpx.Response, typed: dict[str, str]) -> httpx.Response:
+    target, fields = read_form(page)
+    return await web.post(target, data=fields | typed)
+
+
+async def check_refusal(
+    web: httpx.AsyncClient, page: httpx.Response, typed: dict[str, str]
+) -> httpx.Response:
+    """Submit invalid input, and check that only the body of the response has it."""
+    target, fields = read_form(page)
+    refused = await submit(web, page, typed)
+    assert read_notice(refused)[0] == "warn"
+    assert read_form(refused) == (target, fields | typed)
+    assert "<b>" not in refused.text
+    assert not refused.history
+    assert all(name.endswith("-session") for name in web.cookies)
+    return refused
+
+
+async def test_refused_confirm_can_be_corrected(web: httpx.AsyncClient, in_doubt: Case, world: World) -> None:
+    typed = {"who": " ", "action": "confirm", "result.0": "desk", "note": NOTE}
+    page = await check_refusal(web, await web.get(in_doubt.url), typed)
+    assert page.status_code == 400
+    page = await check_refusal(web, page, {"who": "cleo", "result.0": "NAME"})  # a placeholder
+    assert await in_doubt.list_decisions() == []
+
+    accepted = await submit(web, page, {"result.0": "desk"})
+    assert [each.status_code for each in accepted.history] == [303]
+    assert await in_doubt.list_decisions() == [("confirm", "cleo", "unverified")]
+    assert world.things == {}
+
+
+async def test_refused_hold_and_reopen_are_shown_again(web: httpx.AsyncClient, in_doubt: Case) -> None:
+    """The worker refuses both, because the saga has no such step."""
+    for query, typed in [
+        ({"action": "hold", "is_forward": 1}, {"seconds": "7200"}),
+        ({"action": "reopen"}, {}),
+    ]:
+        page = await web.get(build_url("/step", saga=in_doubt.id, step="missing#1", **query))
+        await check_refusal(web, page, {"who": "cleo", "note": NOTE} | typed)
+
+
+async def test_refused_rejection_and_undo_are_shown_again(
+    web: httpx.AsyncClient, site: Site, world: World
+) -> None:
+    waiting, done = await site.start(world, "tell_world hello"), await site.start(world, "make_thing desk")
+    await waiting.wait_for_approval()
+    await done.handle.result()
+    await check_refusal(web, await web.get(build_url("/undo", saga=done.id)), {"who": "cleo", "note": ""})
+
+    page = await submit(web, await web.get(waiting.url), {"who": "cleo", "action": "reject"})
+    assert (read_notice(page)[0], read_form(page)[1]["who"]) == ("warn", "cleo")
+    await submit(web, page, {"action": "approve"})
+    await waiting.handle.result()
+
+
+async def test_refused_bulk_retry_and_disputed_resolve_are_shown_again(
+    web: httpx.AsyncClient, site: Site, world: World
+) -> None:
+    """A refusal on the page that shows the lookup's disagreement leads back to the first form."""
+    world.plan["unmake desk"] = ["refuse"] * 10
+    case = await site.start(world, "make_thing desk", fail=True)
+    await site.sagas.failure(case.handle)
+    await check_refusal(web, await web.get("/retry?tool=toy.make_thing"), {"who": " ", "note": NOTE})
+
+    target, _ = read_form(page := await web.get(case.url))
+    question = await submit(web, page, {"who": "cleo", "action": "resolve", "note": "by phone"})
+    assert "is_sure" in read_form(question)[0]
+    shown_target, fields = read_form(await submit(web, question, {"note": ""}))
+    assert (shown_target, fields["who"], fields["action"]) == (target, "cleo", "resolve")
+
+
+async def test_stale_form_is_not_shown_again(web: httpx.AsyncClient, in_doubt: Case) -> None:
+    target, fields = read_form(await web.get(in_doubt.url))
+    typed = fields | {"who": "cleo", "action": "absent", "note": "by phone"}
+    stale = await web.post(target.replace("seen=", "seen=earlier"), data=typed)
+    assert [each.status_code for each in stale.history] == [303]
+    assert read_form(stale) == (target, fields)
+    assert await in_doubt.list_decisions() == []
+
+    await web.post(target, data=typed)
+    invalid = await web.post(target, data=typed | {"who": " "})
+    assert invalid.status_code == 400
+    assert 'class="decision"' not in invalid.text
+
+
+async def test_request_without_a_form_id_is_redirected(web: httpx.AsyncClient, in_doubt: Case) -> None:
+    refused = await submit(
+        web, await web.get(in_doubt.url), {"form_id": "", "who": "cleo", "action": "waive"}
+    )
+    assert [each.status_code for each in refused.history] == [303]
+    assert read_notice(refused)[0] == "warn"
