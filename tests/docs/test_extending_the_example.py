@@ -99,6 +99,14 @@ def test_new_workflows_run_with_and_without_a_saga(checkout: Path, idle_applicat
         assert "rolled back" not in output
 
 
+def test_story_still_passes_its_test_with_the_new_workflow(checkout: Path) -> None:
+    shutil.copytree(ROOT / "tests", checkout / "tests", ignore=shutil.ignore_patterns("__pycache__"))
+    story = "tests/workflows/test_commit_and_rollback.py::test_trip_books_flight_and_rooms_and_sends_one_mail"
+    environment = isolated(os.environ, checkout) | server_binary_variables()
+    code, output = run_in(checkout, environment, f"-m pytest {story}")
+    assert code == 0, output
+
+
 @pytest.mark.release
 def test_new_workflow_passes_check_saga(checkout: Path) -> None:
     (line,) = re.findall(r"(?m)^\$ python (.*)", TESTING)
