@@ -1,6 +1,5 @@
 """Patches that add S3, ECS and EC2 behavior missing from moto."""
 
-import os
 import re
 import time
 from typing import Any
@@ -51,8 +50,7 @@ def patch_s3() -> None:
 
 
 def patch_ecs() -> None:
-    """Create the `default` cluster, in which a new service's task runs immediately unless its image is broken."""
-    os.environ["MOTO_ECS_SERVICE_RUNNING"] = "1"  # moto reports no running tasks by default
+    """Create the `default` cluster, in which a service's tasks run immediately unless its image is broken."""
     account: Any = ecs_backends[DEFAULT_ACCOUNT_ID]
     for region in account.regions:  # a worker with a real S3 sends that account's region
         _patch_ecs_region(account[region])
@@ -103,15 +101,38 @@ def _patch_ecs_region(backend: Any) -> None:
 
 
 def _roll_out(backend: Any, service: Any) -> Any:
-    """Fail a deployment of `BROKEN_IMAGE`, as ECS's circuit breaker does. The next deployment clears the failure."""
+    """Run the service's tasks, and complete its deployment.
+
+    A deployment of `BROKEN_IMAGE` fails instead, as with ECS's circuit breaker. The next deployment clears the failure.
+    """
+    _run_desired_tasks(backend, service)
     if service.task_definition and service.deployments:
         containers = backend.describe_task_definition(service.task_definition).container_definitions
         deployment = service.deployments[0]
         if any(container.get("image") == BROKEN_IMAGE for container in containers):
             deployment.update(rolloutState="FAILED", rolloutStateReason="tasks failed to start")
-        elif deployment["rolloutState"] == "FAILED":
+        elif deployment["rolloutState"] != "COMPLETED":
             deployment.update(rolloutState="COMPLETED", rolloutStateReason="the deployment completed")
     return service
+
+
+def _run_desired_tasks(backend: Any, service: Any) -> None:
+    """Make the service, its deployment and its cluster report as many running tasks as the service asks for.
+
+    Moto starts a fixed number of tasks for a new service, and does not update a deployment when its service is scaled.
+    """
+    count = service.desired_count
+    service.running_count, service.pending_count = count, 0
+    for deployment in service.deployments:
+        deployment.update(desiredCount=count, runningCount=count, pendingCount=0)
+    active = [
+        each
+        for each in backend.services.values()
+        if each.cluster_name == service.cluster_name and each.status == "ACTIVE"
+    ]
+    cluster = backend.clusters[service.cluster_name]
+    cluster.running_tasks_count = sum(each.running_count for each in active)
+    cluster.pending_tasks_count = 0
 
 
 def require_active_task_definition(backend: Any, task_definition: str | None) -> None:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import boto3
 import pytest
 from botocore.config import Config
+from moto.moto_api._internal.models import moto_api_backend
 
 from embedded.aws import Remembering as RememberingAws
 from rescind import Absent, Applied, Call, Grade, Receipt, Unknown
@@ -311,6 +312,7 @@ async def test_incomplete_deployment_is_rolled_back_after_its_time_limit(
 ) -> None:
     """After its limit it is refused and taken back; before it, a later attempt goes on waiting."""
     monkeypatch.setenv("MOTO_ECS_SERVICE_RUNNING", "0")
+    moto_api_backend.reset()  # an earlier `RememberingAws` has patched this process's moto to run every task
     with servers.aws() as url:
         await never_complete(with_cluster(url, monkeypatch), service)
 
