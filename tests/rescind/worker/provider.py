@@ -88,8 +88,9 @@ class RpcError(Exception):
 
     __module__ = "grpc._channel"
 
-    def __init__(self, code: str) -> None:
-        super().__init__(f"<_InactiveRpcError of RPC that terminated with:\n\tstatus = StatusCode.{code}>")
+    def __init__(self, code: str, details: str = "") -> None:
+        status = f'\tstatus = StatusCode.{code}\n\tdetails = "{details}"\n'
+        super().__init__(f"<_InactiveRpcError of RPC that terminated with:\n{status}>")
 
 
 def _tell_model(cause: Exception, *, link: str = "__cause__") -> Exception:
@@ -123,6 +124,13 @@ ERRORS = {
     "grpc_unknown": lambda: RpcError("UNKNOWN"),
     "wrapped_deadline": lambda: _wrap(RpcError("DEADLINE_EXCEEDED")),
     "wrapped_unknown": lambda: _wrap(RpcError("UNKNOWN")),
+    "grpc_broken": lambda: RpcError("UNAVAILABLE", "Stream removed (Socket closed)"),
+    "wrapped_broken": lambda: _wrap(RpcError("UNAVAILABLE", "Stream removed (Socket closed)")),
+    "wrapped_unreachable": lambda: _wrap(RpcError("UNAVAILABLE", "failed to connect to all addresses")),
+    "wrapped_unavailable": lambda: _wrap(RpcError("UNAVAILABLE", "down for maintenance")),
+    "pgcat_loss": lambda: _wrap(psycopg.errors.SystemError("error receiving data from server: SocketError")),
+    "pgcat_full": lambda: _wrap(psycopg.errors.SystemError("could not get connection from the pool")),
+    "supavisor_loss": lambda: _wrap(psycopg.errors.InternalError_("(EDBHANDLEREXITED) DbHandler exited.")),
     "lost_commit": lambda: _wrap(psycopg.errors.ProtocolViolation("server conn crashed?")),
     "pool_full": lambda: _wrap(psycopg.errors.ProtocolViolation("query_wait_timeout")),
     "idle_transaction": lambda: _wrap(psycopg.errors.ProtocolViolation("idle transaction timeout")),
