@@ -5,7 +5,9 @@ import uuid
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from datetime import timedelta
+from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from temporalio.api.enums.v1 import WorkflowExecutionStatus
@@ -18,7 +20,7 @@ from rescind._core.sweeper._activity import Sweeper
 from rescind._core.sweeper._workflow import SWEEP_ACTIVITY, SweepInput, SweepResult
 from rescind._core.temporal_reads._workflow_status import is_workflow_open
 from rescind._core.worker._runtime import WorkerRuntime
-from rescind.ledger import EffectAddress
+from rescind.ledger import EffectAddress, seal_digest
 from rescind.reconciliation import reconciliation_id
 from rescind.recovery import Sweeping, undo_id
 from tests.rescind.recovery.staged import INSTANT, LONG, QUEUE, UNSERVED_QUEUE, Stage
@@ -366,3 +368,24 @@ async def test_sweep_does_not_act_on_a_ledger_that_may_lack_writes(stage, monkey
 
         assert (summarize(result), result.looks, result.ask.alert.number) == (finding, looks, 1)
         assert await stage.read_input(undo_id(saga.name)) is None
+
+
+@pytest.mark.parametrize("was_stalled", [False, True])
+async def test_final_commit_that_a_terminated_workflow_had_scheduled_is_finished(
+    stage, monkeypatch, was_stalled
+):
+    saga = await stage.add("")
+    await stage.ledger.declare_pivot(saga.at(1), seal_digest([]))
+    await stage.add_step(saga, saga.at(1))
+    if was_stalled:
+        await stage.ledger.record_stall(
+            saga.id, kind="queue", problem="the commit waits", action="add a worker"
+        )
+    history = SimpleNamespace(final_seal=SimpleNamespace(digest=seal_digest([saga.at(1).key])))
+    monkeypatch.setattr(
+        "rescind._core.worker._start_recovery.read_saga_history", AsyncMock(return_value=history)
+    )
+
+    await sweep(stage)
+
+    assert await stage.read(saga) == "committed 0: applied"
