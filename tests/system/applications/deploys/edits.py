@@ -96,6 +96,15 @@ def upgrade(version, stored):
     stored["request"]["details"]["note"] = stored["request"]["details"]["text"]
     return stored
 BOTH.update(version=2, upgrade=upgrade)""")
+IN_CENTS = [
+    ("book(order, amount,", "book(order, amount // 100,"),
+    ("self.id, amount,", "self.id, amount * 100,"),
+]
+SECOND_IN_CENTS = [
+    *second_step("charge", "undo=refund"),
+    ("await charge(order, amount,", "await charge(order, amount // 100,"),
+    ("self.id, amount,", f"self.id, amount * 100 if step is charge and {PATCHED} else amount,"),
+]
 REQUIRED_RESULT = [("    id: str\n", "    fee: int\n    id: str\n"), ("Payment(", "Payment(0, ")]
 RENAMED_UNDO = [("refund", "repay")]
 RENAMED_STEP = [("def charge(", "def debit("), *define("charge = debit")]
@@ -169,7 +178,7 @@ EDITS = {
         ),
         Edit("none_locked", LOCKED_ONCE, LOCKED_ONCE, "sleeping approval pivot unfinished stuck loop"),
     ],
-    "Change an argument, a default or a parameter": [
+    "Change an argument, a default or a parameter, but not its unit or meaning": [
         Edit(
             "value",
             [],
@@ -293,6 +302,9 @@ EDITS = {
     "Give an agent more tools or higher limits": [
         Edit("add_tool", [("[CHARGE, PAYOUT]", "[CHARGE]")], [], "agent"),
         Edit("raise_limits", [], limits("calls=200, max_output_bytes=9000, keep=[CHARGE]"), "agent"),
+    ],
+    "Change the unit or meaning of a value, such as euros to cents": [
+        Edit("unit", [], IN_CENTS, "retrying", safe=SECOND_IN_CENTS),
     ],
     "Begin to send or search by idempotency keys": [
         Edit(
