@@ -2,7 +2,7 @@
 
 import asyncio
 
-from temporalio import activity, workflow
+from temporalio import activity, client, workflow
 from temporalio.exceptions import ApplicationError
 
 from rescind import undoable_remote
@@ -67,3 +67,36 @@ async def test_remote_call_is_absent_only_if_its_only_attempt_was_rejected(app, 
         assert [await get_outcome(each) for each in handles] == ["ActivityError", *["UndoIncomplete"] * 2]
     ids = [await Sagas(app.client, ledger, app.queue).saga_id(handle) for handle in handles[1:]]
     assert [round((await ledger.look_again([saga]))[0].in_flight / 3600) for saga in ids] == [0, 1]
+
+
+class _NoteWaits(client.Interceptor):
+    """Changes each started workflow's handle as the time-skipping environment does, which skips time in `result`."""
+
+    def __init__(self):
+        self.awaited = []
+
+    def intercept_client(self, next):  # noqa: A002  (Temporal's own parameter name)
+        awaited = self.awaited
+
+        class Handle(client.WorkflowHandle):
+            async def result(self, **options):
+                awaited.append(self.id)
+                return await super().result(**options)
+
+        class Outbound(client.OutboundInterceptor):
+            async def start_workflow(self, params):
+                handle = await super().start_workflow(params)
+                handle.__class__ = Handle
+                return handle
+
+        return Outbound(next)
+
+
+async def test_remote_compensation_lets_a_test_server_skip_no_time(app):
+    bank, waits = Bank(), _NoteWaits()
+    undoable_remote("charge", undo="refund", idempotent=True)
+    body = in_saga(lambda: call("charge", "ada", schedule_to_close_timeout=60 * SECOND), fail=True)
+    async with app.serve(*bank.activities, operations=True, client_options={"interceptors": [waits]}):
+        handle = await app.start(body)
+        assert (await get_outcome(handle), bank.refunds) == ("Later", ["rollback"])
+    assert waits.awaited == [handle.id]
