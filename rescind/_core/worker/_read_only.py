@@ -17,6 +17,7 @@ from rescind._core.worker._attempt import (
     discount_earlier_attempts,
     mark_attempt_uncounted,
 )
+from rescind._core.worker._error_frames import mark_first_error
 from rescind._core.worker._scheduled_calls import read_scheduled_call
 from rescind._core.worker._tool_values import serialize_result
 from rescind.evidence import REFUSED, Evidence, classify_error
@@ -53,6 +54,8 @@ async def _run_read_only_tool(
             raise _failures.to_application_error(error, error.evidence, RecordState.ABSENT) from None
         except Exception as error:  # noqa: BLE001  (every tool error is classified and re-raised)
             evidence = classify_error(error, tool.proves)
+            if counted_attempt_number() == 1:
+                mark_first_error(error, evidence)
             should_retry = evidence.try_again and counted_attempt_number() < tool.retries.tries
             evidence = Evidence(
                 evidence.nothing_happened, try_again=should_retry, retry_after=evidence.retry_after
