@@ -11,6 +11,7 @@ from rescind._core.protocol._formatting import escape_control_characters, quote_
 from rescind._core.protocol._report import Outcome, SagaReport, StepReport
 from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._system_workflows import format_undo_reason
+from rescind._core.protocol._wait_messages import is_wait_message
 from rescind._core.reconciliation._payloads import advise_on_step
 from rescind._core.recovery._preview_workflow import SagaUndoPreview, StepUndoPreview
 from rescind._operator._formatting import (
@@ -156,9 +157,13 @@ def format_attempts_by_step(view: SagaView) -> dict[str, str]:
         is_undo = effect.state is RecordState.UNDOING
         is_call = effect.state is RecordState.INTENDED and not effect.fenced
         count = effect.undo_try if is_undo else effect.attempt
-        if (is_undo or is_call) and (effect.error or count > 1):
+        if not (is_undo or is_call):
+            continue
+        step = effect.key.removeprefix(f"{strip_namespace(view.id)}/")
+        if is_wait_message(effect.error):
+            remarks[step] = f"waiting: {effect.error}"
+        elif effect.error or count > 1:
             attempts = f"{count} {'undo ' if is_undo else ''}attempt{'' if count == 1 else 's'} so far"
-            step = effect.key.removeprefix(f"{strip_namespace(view.id)}/")
             remarks[step] = f"{attempts}; last error: {effect.error or 'none was reported'}"
     return remarks
 

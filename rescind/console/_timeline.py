@@ -7,6 +7,7 @@ from typing import Any, cast
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol._operator_input import IdentityMethod
 from rescind._core.protocol._states import RecordState
+from rescind._core.protocol._wait_messages import is_wait_message
 from rescind._operator._find_saga import get_short_name
 from rescind.ledger import JournalLine, SagaView
 
@@ -84,7 +85,7 @@ def _describe_line(line: JournalLine, body: dict[str, Any], saga: str) -> Timeli
         label = f"held until {datetime.fromisoformat(body['until']).astimezone(UTC):%Y-%m-%d %H:%M} UTC"
     if line.event == "keep" and "who" in body:
         label = "stopped, with its effects kept"
-    label = label or state.replace("_", " ") or ("attempt failed" if effect.get("error") else "")
+    label = label or state.replace("_", " ") or _label_attempt(effect.get("error"))
     if not label:
         return None
     if label == "undone" and effect.get("restoration"):
@@ -99,6 +100,13 @@ def _describe_line(line: JournalLine, body: dict[str, Any], saga: str) -> Timeli
         who=author.get("who", ""),
         identity=author.get("identity", IdentityMethod.UNVERIFIED.value) if "who" in author else "",
     )
+
+
+def _label_attempt(error: str | None) -> str:
+    """Return the label of an attempt that left its step's state unchanged, or nothing if it recorded no message."""
+    if not error:
+        return ""
+    return "waiting" if is_wait_message(error) else "attempt failed"
 
 
 def _find_author(event: str, body: dict[str, Any]) -> dict[str, Any]:

@@ -48,6 +48,12 @@ LAST_ERROR_PREFIX = "; last error: "
 WAIT_SUFFIX = " s (max_provider_delay)"
 """Ends the error of any attempt that waits for a late request."""
 
+RETRY_WAIT_PREFIX = "the call is not repeated yet, because "
+OUTCOME_WAIT_PREFIX = "the outcome is not decided yet, because "
+UNDO_WAIT_PREFIX = "the undo is not confirmed yet, because "
+IN_FLIGHT_WAIT_PREFIX = "an earlier attempt has not reported and may be in flight for up to "
+"""Each of these four starts the message of an attempt that only waits, which views therefore do not call an error."""
+
 SCHEDULE_NOTE_PREFIX = "kept by Rescind's workers with "
 """Workers of every release compare the note of the sweeper's schedule to detect changed settings."""
 

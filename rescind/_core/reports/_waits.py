@@ -16,6 +16,7 @@ from rescind._core.contract._sentences import LAST_ERROR_PREFIX
 from rescind._core.protocol import _keys
 from rescind._core.protocol._formatting import quote_text
 from rescind._core.protocol._payloads import is_internal_activity
+from rescind._core.protocol._wait_messages import is_wait_message
 from rescind._core.saga._step import PLUGIN_ADVICE, format_registration_advice
 
 UNREGISTERED_MESSAGE = "is not registered on this worker"
@@ -47,6 +48,7 @@ class WaitState(StrEnum):
 
 
 _RETRY_ADVICE = "Fix the cause of the error, or wait if it is temporary"
+_WAIT_ADVICE = "This wait ends by itself"
 _FIRST_ERROR_ADVICE = (
     "Temporal keeps only the first error, so if this one is fixed, read the worker's log. The next attempt can be "
     "minutes away"
@@ -119,7 +121,12 @@ class Wait(FrozenModel):
         """What an operator can do about the wait."""
         if self.state is WaitState.PAUSED:
             return "Unpause it with Temporal's CLI"
-        advice = self.specific_advice or _ADVICE_BY_KIND.get(self.kind, _RETRY_ADVICE)
+        default = (
+            _WAIT_ADVICE
+            if is_wait_message(self.last_error)
+            else _ADVICE_BY_KIND.get(self.kind, _RETRY_ADVICE)
+        )
+        advice = self.specific_advice or default
         is_task = self.kind is WaitKind.WORKFLOW_TASK
         if not self.is_held_up:
             return f"{advice}. {_FIRST_ERROR_ADVICE}" if is_task else advice
@@ -158,7 +165,9 @@ class Wait(FrozenModel):
 
     @property
     def text(self) -> str:
-        """One line with the work, its attempts and its last error."""
+        """One line with the work, its attempts and its last error. A planned wait has neither."""
+        if is_wait_message(self.last_error) and not self.is_held_up:
+            return quote_text(f"{self._subject} is waiting: {self.last_error}")
         attempts = f"{self.attempts} attempt{'' if self.attempts == 1 else 's'} so far"
         parts = [attempts] if self.attempts else []
         if self.state is WaitState.QUEUED:

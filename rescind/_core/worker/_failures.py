@@ -20,13 +20,14 @@ from rescind._core.contract._errors import (
     mask_and_escape,
     truncate_and_escape,
 )
-from rescind._core.contract._sentences import NOT_STARTED_MARK
+from rescind._core.contract._sentences import IN_FLIGHT_WAIT_PREFIX, NOT_STARTED_MARK
 from rescind._core.ledger._errors import IllegalTransition, TakenOver
 from rescind._core.ledger._results import LedgerRefusal, Refusal
 from rescind._core.protocol._locks import BLOCKED_FAILURE_TYPE
 from rescind._core.protocol._payloads import FailedAttempt
 from rescind._core.protocol._remote_calls import CALL_NOT_ENDED_FAILURE_TYPE
 from rescind._core.protocol._states import RecordState
+from rescind._core.protocol._wait_messages import choose_category
 from rescind.evidence import Evidence, NothingHappened, Unproven
 from rescind.evidence._classification import StatedEvidence
 from rescind.evidence._exception_utils import error_message, iter_causes, mark_stand_in
@@ -134,12 +135,15 @@ def to_application_error(
     retry_state: int | None = None,
 ) -> ApplicationError:
     """Build the activity failure for a classified error, keeping the provider's message."""
+    category = ApplicationErrorCategory.UNSPECIFIED
+    if isinstance(error, ApplicationError):
+        category = error.category
+    elif isinstance(error, InFlight) and evidence.try_again:  # a wait that has run out of time fails the step
+        category = ApplicationErrorCategory.BENIGN
     return ApplicationError(
         truncated_message(error),
         FailedAttempt(state=state, definite=definite, retry_state=retry_state),
-        category=error.category
-        if isinstance(error, ApplicationError)
-        else ApplicationErrorCategory.UNSPECIFIED,
+        category=category,
         type=get_tool_error_type(error),
         non_retryable=not evidence.try_again,
         next_retry_delay=None if evidence.retry_after is None else timedelta(seconds=evidence.retry_after),
@@ -166,11 +170,12 @@ def compute_poll_delay(wait: float) -> float:
 
 def attempt_in_flight_error(wait: float, message: str | None = None) -> ApplicationError:
     """Build the failure that waits for an earlier attempt."""
+    message = message or f"{IN_FLIGHT_WAIT_PREFIX}{wait:.1f} s, so this one waits"
     return ApplicationError(
-        message
-        or f"an earlier attempt has not reported and may be in flight for up to {wait:.1f} s, so this one waits",
+        message,
         FailedAttempt(state=None),
         type="InFlight",
+        category=choose_category(message),
         next_retry_delay=timedelta(seconds=compute_poll_delay(wait)),
     )
 

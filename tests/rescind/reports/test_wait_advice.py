@@ -7,9 +7,13 @@ import pytest
 from temporalio.api.workflow.v1 import PendingActivityInfo
 from temporalio.api.workflowservice.v1 import DescribeWorkflowExecutionResponse
 
+from rescind._core.contract._sentences import RETRY_WAIT_PREFIX, UNDO_WAIT_PREFIX
+from rescind._core.protocol._states import RecordState
 from rescind._core.reports._wait_reader import _RunReader
 from rescind._core.reports._waits import Wait
 from rescind._core.temporal_reads._saga_work import SagaWork
+from rescind.cli._tables import format_attempts_by_step
+from rescind.console._timeline import _label_attempt
 
 LONG_AGO, SOON = datetime.now(UTC) - timedelta(days=1), datetime.now(UTC) + timedelta(days=1)
 NOTE = {"saga": "w/r", "workflow_id": "w", "cause": "c", "advice": "a", "step": "pay#1", "activity_id": "own"}
@@ -77,3 +81,19 @@ def test_queued_work_names_what_a_running_worker_may_lack(kind, argument):
 def test_failing_workflow_task_refers_to_the_log_for_later_errors(error):
     wait = Wait(kind="workflow_task", state="running", workflow_id="w", attempts=3, last_error=error)
     assert "worker's log" in wait.advice
+
+
+@pytest.mark.parametrize(
+    ("error", "is_wait"),
+    [
+        (f"{UNDO_WAIT_PREFIX}a request may arrive", True),
+        (f"InFlight: {RETRY_WAIT_PREFIX}it may", True),
+        ("503", False),
+    ],
+)
+def test_wait_for_a_late_request_is_not_shown_as_an_error(error, is_wait):
+    wait = Wait(kind="compensation", state="backing_off", workflow_id="w", attempts=2, last_error=error)
+    effect = SimpleNamespace(key="w/r/pay#1", state=RecordState.UNDOING, undo_try=2, error=error)
+    [remark] = format_attempts_by_step(SimpleNamespace(id="ns/w/r", effects=[effect])).values()
+    views = [wait.text, remark, _label_attempt(error)]
+    assert [("waiting" in view, "attempt" in view) for view in views] == [(is_wait, not is_wait)] * 3
