@@ -83,6 +83,8 @@ def _describe_line(line: JournalLine, body: dict[str, Any], saga: str) -> Timeli
         label = None
     if body.get("verdict") == "hold" and "until" in body:
         label = f"held until {datetime.fromisoformat(body['until']).astimezone(UTC):%Y-%m-%d %H:%M} UTC"
+    if line.event == "settle" and state == "applied" and "is_completed" in (effect.get("facts") or {}):
+        label = "completed by hand in Temporal"
     if line.event == "keep" and "who" in body:
         label = "stopped, with its effects kept"
     label = label or state.replace("_", " ") or _label_attempt(effect.get("error"))

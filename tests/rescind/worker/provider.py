@@ -331,6 +331,7 @@ SHORTHANDS = {
     "rejects_offline": {"rejected": [IssuerOffline]},
     "rejects_sdk": {"rejected": [TrackerError, RpcError]},
     "refuses_sdk": {"refused": ["TrackerError"]},
+    "fails_if_empty": {"failed_if": lambda payment: not payment},
     "http": {"classify_error": http.proves},
     "aws": {"classify_error": aws.proves},
 }
