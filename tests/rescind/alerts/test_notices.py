@@ -53,6 +53,18 @@ NOTICES = {
         "undone-results",
         ["pay#1", "first/run", "pay#2", "second/run", f"`rescind undo {SAGA}`"],
     ),
+    "a removal that may be harmless": (
+        worded("unchecked-removal/add#1"),
+        Severity.LOW,
+        "unchecked-removal/add",
+        [],
+    ),
+    "a repeat that may be harmless": (
+        worded("unreviewed-repeat/pay#again"),
+        Severity.LOW,
+        "unreviewed-repeat/pay",
+        [],
+    ),
     "the sender's own words": (
         worded("unguarded-repeat/pay#2"),
         Severity.HIGH,
