@@ -6,10 +6,12 @@ frames, only for an unexpected error, and without any message.
 """
 
 import traceback
-from collections.abc import Iterator
+from collections.abc import Generator
+from contextlib import contextmanager
 
-from temporalio.exceptions import FailureError
+from temporalio.exceptions import ApplicationError, FailureError
 
+from rescind._core.adapters._declines import is_outage
 from rescind.evidence import Evidence
 from rescind.evidence._exception_utils import iter_causes
 
@@ -26,9 +28,7 @@ _BUG_TYPES = (
 )
 """Exception types that suggest a bug, whatever a step declares about its errors."""
 
-_EXPECTED_TYPES = (FailureError, ConnectionError, TimeoutError)
-
-_MARK = "_rescind_logs_frames"
+_FRAMES_ATTRIBUTE = "rescind_frames"
 
 
 def is_bug(error: BaseException) -> bool:
@@ -37,26 +37,43 @@ def is_bug(error: BaseException) -> bool:
 
 
 def is_unexpected(error: BaseException) -> bool:
-    """Return False if the root cause is an outage, or an error that is raised on purpose for Temporal or Rescind."""
+    """Return False for an outage, and for an error that is raised on purpose for Temporal or Rescind."""
     *_, root_cause = iter_causes(error)
+    if is_bug(root_cause):
+        return True
     is_rescinds = type(root_cause).__module__.startswith("rescind.")
-    return not (is_rescinds or isinstance(root_cause, _EXPECTED_TYPES))
+    is_deliberate = is_rescinds or isinstance(error, FailureError) or isinstance(root_cause, FailureError)
+    return not (is_deliberate or is_outage(error))
 
 
-def mark_first_error(error: BaseException, evidence: Evidence) -> None:
-    """Have a first call's error logged with its frames, unless it is expected or is known to have had no effect.
+@contextmanager
+def attach_frames(error: BaseException, evidence: Evidence, *, is_first: bool) -> Generator[None]:
+    """Have the block's failure logged with the frames of a first call's error, unless that error is expected.
 
-    The wrapper decides this, because Temporal also counts the attempts that only waited.
+    The wrapper decides this, because Temporal also counts the attempts that only waited. The error itself stays
+    unchanged, because its message may list its attributes.
     """
-    *_, root_cause = iter_causes(error)
-    is_declared = evidence.nothing_happened and not is_bug(root_cause)
-    vars(error)[_MARK] = is_unexpected(error) and not is_declared
+    try:
+        yield
+    except ApplicationError as failure:
+        *_, root_cause = iter_causes(error)
+        is_declared = evidence.nothing_happened and not is_bug(root_cause)
+        if is_first and is_unexpected(error) and not is_declared:
+            vars(failure)[_FRAMES_ATTRIBUTE] = format_frames(error)
+        raise
 
 
-def format_marked_frames(failure: BaseException) -> str | None:
-    """Return the frames of the marked error behind a wrapper's failure, or None if there is no such error."""
-    marked = next((error for error in _iter_linked(failure) if vars(error).get(_MARK)), None)
-    return None if marked is None else format_frames(marked)
+def get_attached_frames(failure: BaseException) -> str | None:
+    """Return the frames that `attach_frames` has given a wrapper's failure, or None.
+
+    An outer wrapper may have replaced that failure, which is then the context of this one.
+    """
+    current: BaseException | None = failure
+    while isinstance(current, ApplicationError):
+        if _FRAMES_ATTRIBUTE in vars(current):
+            return str(vars(current)[_FRAMES_ATTRIBUTE])
+        current = current.__context__
+    return None
 
 
 def format_frames(error: BaseException) -> str:
@@ -67,12 +84,3 @@ def format_frames(error: BaseException) -> str:
             lines.append(f"Traceback of {type(each).__name__} (most recent call last):\n")
             lines += traceback.format_tb(each.__traceback__)
     return "".join(lines).rstrip()
-
-
-def _iter_linked(error: BaseException | None) -> Iterator[BaseException]:
-    """Follow the context too, because a wrapper drops a cause whose message is too large or has a secret."""
-    seen = set[int]()
-    while error is not None and id(error) not in seen:
-        seen.add(id(error))
-        yield error
-        error = error.__cause__ or error.__context__

@@ -17,7 +17,7 @@ from rescind._core.worker._attempt import (
     discount_earlier_attempts,
     mark_attempt_uncounted,
 )
-from rescind._core.worker._error_frames import mark_first_error
+from rescind._core.worker._error_frames import attach_frames
 from rescind._core.worker._scheduled_calls import read_scheduled_call
 from rescind._core.worker._tool_values import serialize_result
 from rescind.evidence import REFUSED, Evidence, classify_error
@@ -54,15 +54,13 @@ async def _run_read_only_tool(
             raise _failures.to_application_error(error, error.evidence, RecordState.ABSENT) from None
         except Exception as error:  # noqa: BLE001  (every tool error is classified and re-raised)
             evidence = classify_error(error, tool.proves)
-            if counted_attempt_number() == 1:
-                mark_first_error(error, evidence)
             should_retry = evidence.try_again and counted_attempt_number() < tool.retries.tries
             evidence = Evidence(
                 evidence.nothing_happened, try_again=should_retry, retry_after=evidence.retry_after
             )
-            raise _failures.to_application_error(
-                error, evidence, RecordState.ABSENT
-            ) from error_if_serializable(error)
+            with attach_frames(error, evidence, is_first=counted_attempt_number() == 1):
+                failure = _failures.to_application_error(error, evidence, RecordState.ABSENT)
+                raise failure from error_if_serializable(error)
     serialized = serialize_result(tool, result)
     if serialized.error:
         message = f"{tool.name} {serialized.error}; the tool is read-only"

@@ -115,7 +115,7 @@ ERRORS = {
     "fault_500": lambda: _wrap(_build_http_error(500), "SoapFault"),
     **{
         f"http_{status}": functools.partial(_build_http_error, status)
-        for status in (303, 401, 402, 403, 408, 409, 410, 429, 500, 502, 503, 504, 524)
+        for status in (303, 401, 402, 403, 404, 408, 409, 410, 429, 500, 502, 503, 504, 524)
     },
     **{f"sdk_{status}": functools.partial(TrackerError, status) for status in (409, 422, 500, 502, 503, 504)},
     "issuer_offline": lambda: IssuerOffline(502),
@@ -126,8 +126,10 @@ ERRORS = {
     "wrapped_unknown": lambda: _wrap(RpcError("UNKNOWN")),
     "grpc_broken": lambda: RpcError("UNAVAILABLE", "Stream removed (Socket closed)"),
     "wrapped_broken": lambda: _wrap(RpcError("UNAVAILABLE", "Stream removed (Socket closed)")),
+    "wrapped_stopped": lambda: _wrap(RpcError("UNAVAILABLE", "Cancelling all calls")),
+    "remote_broken": lambda: _wrap(ApplicationError(str(ERRORS["grpc_broken"]()), type="_InactiveRpcError")),
     "wrapped_unreachable": lambda: _wrap(RpcError("UNAVAILABLE", "failed to connect to all addresses")),
-    "wrapped_unavailable": lambda: _wrap(RpcError("UNAVAILABLE", "down for maintenance")),
+    "wrapped_unavailable": lambda: _wrap(RpcError("UNAVAILABLE", "Connection reset for maintenance")),
     "pgcat_loss": lambda: _wrap(psycopg.errors.SystemError("error receiving data from server: SocketError")),
     "pgcat_full": lambda: _wrap(psycopg.errors.SystemError("could not get connection from the pool")),
     "supavisor_loss": lambda: _wrap(psycopg.errors.InternalError_("(EDBHANDLEREXITED) DbHandler exited.")),
@@ -148,6 +150,7 @@ ERRORS = {
     "wrapped_key": lambda: _wrap(KeyError("no such item")),
     "no_field": lambda: KeyError("listed in the retry policy"),
     "timeout": lambda: TimeoutError("listed in the retry policy"),
+    "no_folder": FileNotFoundError,
     "odd": lambda: ValueError("not declared"),
     "declined": lambda: PermissionError("listed in `rejected`"),
     "database_down": lambda: _raise_from(

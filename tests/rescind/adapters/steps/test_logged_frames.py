@@ -2,6 +2,7 @@
 
 import logging
 
+import httpx
 import pytest
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
@@ -29,7 +30,11 @@ def decline():
 
 
 def fail_on_purpose():
-    raise ApplicationError("busy")
+    raise ApplicationError("busy") from ValueError()
+
+
+def time_out():
+    raise httpx.ReadTimeout("")
 
 
 async def log_failures(app, caplog, call_faults, undo_faults=()):
@@ -62,7 +67,7 @@ async def test_only_the_first_attempt_of_a_call_or_an_undo_logs_a_bug_with_frame
         assert API_KEY not in "".join(entries)
 
 
-@pytest.mark.parametrize("fault", [refuse_connection, decline, fail_on_purpose])
+@pytest.mark.parametrize("fault", [refuse_connection, time_out, decline, fail_on_purpose])
 async def test_expected_error_is_one_line(app, caplog, fault):
     for [entry] in await log_failures(app, caplog, [fault]):
         assert "\n" not in entry
