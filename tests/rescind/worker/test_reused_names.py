@@ -11,7 +11,7 @@ from rescind import Unknown, undoable
 from rescind._core.adapters._lookup import Baseline, dump_baseline
 from rescind._core.protocol._evidence import Finding
 from rescind._core.worker._lookup import Sighting
-from rescind._core.worker._reused_names import describe_new_name, list_replaced_steps
+from rescind._core.worker._reused_names import _adds_only_id, describe_new_name, list_replaced_steps
 from rescind._core.worker._tool_values import read_receipt, to_stored_step
 from tests.rescind.adapters.steps.conftest import isolated_declarations  # noqa: F401  (an autouse fixture)
 
@@ -147,3 +147,18 @@ async def test_each_earlier_effect_is_replaced_only_if_the_lookup_would_have_fou
 async def test_lookup_that_fails_decides_nothing() -> None:
     with pytest.raises(ConnectionResetError):
         await list_replaced(Namesakes(earlier=record(region="us")), error=ConnectionResetError())
+
+
+@pytest.mark.parametrize(
+    ("undo_arguments", "adds_only_id"),
+    [
+        (["m1"], True),
+        (["admins", "m1"], True),
+        ([{"id": "m1"}], True),
+        ([{"id": "m1", "created": True}], False),
+        ([{"id": "m1", "old_roles": []}], False),
+        (["admins", "viewer"], False),
+    ],
+)
+def test_compensation_that_learns_only_an_id_cannot_spare_an_older_record(undo_arguments, adds_only_id):
+    assert _adds_only_id(undo_arguments, "m1", {"group": "admins", "notify": True}) == adds_only_id
