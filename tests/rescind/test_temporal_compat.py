@@ -91,7 +91,9 @@ OPTIONAL_HOOKS = {
     "hook_openai_tools",
 }
 """These have checks of their own, or do nothing on an SDK that has changed."""
-PUBLIC_NAMES = "activity ret_type metadata headers namespace data_converter is_running HasField model_fields"
+PUBLIC_NAMES = (
+    "activity ret_type data metadata headers namespace data_converter is_running HasField model_fields"
+)
 
 
 def list_names(node: ast.AST) -> set[str]:

@@ -107,10 +107,10 @@ async def test_confirmation_during_a_reset_runs_lookup_lets_it_continue(desk, wo
     handle, decide_outcome = await start(desk, world, order(BILL, COMMIT)), _settle._decide_outcome
     await desk.alerts(handle, 1)
 
-    async def confirm_meanwhile(tool, runtime, params, *more):
+    async def confirm_meanwhile(tool, runtime, params, *more, **options):
         if params.saga == desk.saga(handle):
             await desk.send_action(handle, "confirm", "ship#1", result={"name": "ship"})
-        return await decide_outcome(tool, runtime, params, *more)
+        return await decide_outcome(tool, runtime, params, *more, **options)
 
     monkeypatch.setattr(_settle, "_decide_outcome", confirm_meanwhile)
     assert await get_outcome(await desk.reset(handle, before_activity=1)) == []

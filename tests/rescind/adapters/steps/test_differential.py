@@ -41,6 +41,8 @@ DIFFERENCES: dict[str, dict[str, str] | str] = {
     "History": "adapters/steps/test_intercepted_calls.py",
     "Memo": "saga/test_retry_notes.py",
     "Calls after the end": "saga/test_final_commit.py",
+    "Completion by hand": "adapters/steps/test_completions.py",
+    "Tracebacks": "adapters/steps/test_logged_frames.py",
     "Async completion": {"async_completion": "outcome"},
     "Local activities": {"local": "infos", "local_failure": "infos"},
     "Process pools": {"process_pool": "outcome"},
