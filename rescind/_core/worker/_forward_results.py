@@ -96,6 +96,8 @@ async def describe_applied(
                 facts["detected"] = detected
     if not recovered:
         facts |= describe_return(state.tool, state.now())
+        if not state.tool.is_reversible and not state.was_interrupted():
+            facts["ran_to_end"] = True
     changed = not isinstance(result, Result) or result.changed
     return AppliedCall(
         serialized,

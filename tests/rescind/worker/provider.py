@@ -6,6 +6,7 @@ below treats specially, or else the ID of a payment, such as `p1`.
 
 import asyncio
 import functools
+from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -28,6 +29,7 @@ from rescind import (
     Restoration,
     Result,
     Retries,
+    Risk,
     SetFields,
     Tool,
     Unknown,
@@ -169,6 +171,7 @@ class Provider:
     expected: list[str]
     sends_key: bool
     attempt: AttemptContext | None = None
+    environment: Any = None
     unexpected: list[str] = field(default_factory=list)
     undone: list[str | None] = field(default_factory=list)
     held: asyncio.Queue[None] = field(default_factory=asyncio.Queue)
@@ -188,6 +191,11 @@ async def answer(function: str) -> str | None:
         provider.attempt = get_current_attempt()
         provider.held.put_nowait(None)
         word = await provider.released.get()
+    if word == "stoppable":  # the function is held, and returns if it is cancelled
+        provider.held.put_nowait(None)
+        with suppress(asyncio.CancelledError):
+            await provider.released.get()
+        word = "p1"
     if word == "thread":  # the function fails, and leaves a thread that runs until `release`
         loop = asyncio.get_running_loop()
         released = asyncio.run_coroutine_threadsafe(provider.released.get(), loop)
@@ -365,6 +373,9 @@ def declare(kind: str, *, lookup: bool = True, by_order: bool = False, **words: 
         is_one_name = options.pop("is_one_name", False)
         options["effect_id"] = lambda args, _: "name" if is_one_name else args.order
     undo = refund_with_key if options.pop("undo_names_key", False) else refund
+    if options.pop("irreversible", False):
+        undo = None
+        options |= {"undo_args": None, "risk": Risk.HIGH}
     is_new = options.get("lookup_by_key") and not options.pop("same_lookup", False)
     finder = find_own_payment if is_new else find_payment
     finder = find_with_key if options.pop("lookup_names_key", False) else finder
