@@ -62,6 +62,7 @@ from tests.system.model.scenarios import (
     Scenario,
     build_request,
     classify_failure,
+    has_run_out_of_time,
 )
 from tests.system.model.simulated_operator import Operator
 from tests.system.step_notices import UNGUARDED_REPEAT, UNREPEATED_UNDO, wait_for_step_notices
@@ -422,7 +423,7 @@ class Driver:
         return {program.sagas[0].name: "committed"} if program.shape == "plan" else outcomes, None
 
     def _check_failure(self, error: BaseException | None) -> None:
-        """A saga without a neighbour fails only in a documented way, and is taken over only after a reset."""
+        """A saga without a neighbour fails only in a documented way. Only a reset or a timeout takes it over."""
         if (
             not self.scenario.decisions
             or error is None
@@ -434,6 +435,8 @@ class Driver:
         is_explained = self._was_reset and "start a new workflow" in str(error)
         if is_original_error(self.scenario, error):
             Exemption.ORIGINAL_ERROR.excuse(self.scenario.name)
+        elif self.scenario.interruption == "timeout" and has_run_out_of_time(error):
+            Exemption.EARLY_TIMEOUT.excuse(self.scenario.name)
         elif kind not in _FAILURE_TYPES or (kind == "SagaTakenOver" and not is_explained):
             self._contradictions.append(Violation(Rule.WRONG_OUTCOME, f"the workflow failed with {error!r}"))
 
@@ -456,10 +459,21 @@ class Driver:
         )
         return "unknown" if saga.is_final and not was_still_running else "abandoned"
 
+    def _has_run_timeout(self, saga: str) -> bool:
+        """A retry inherits the first workflow's timeout, but another neighbour has none."""
+        scenario = self.scenario
+        is_first = any(each.name == saga for each in scenario.first.sagas)
+        return scenario.interruption == "timeout" and (is_first or scenario.is_retried)
+
     def _observe(self, outcomes: dict[str, Outcome]) -> None:
         position = self.provider.append_log(f"outcomes: {outcomes}")
         for saga, reported in outcomes.items():
             outcome = reported
+            if outcome == "out of time":
+                is_excused = self._has_run_timeout(saga) and Exemption.EARLY_TIMEOUT.excuse(
+                    self.scenario.name
+                )
+                outcome = "abandoned" if is_excused else "taken over"
             if outcome == "taken over":  # only after a reset can an earlier run have decided the saga
                 outcome = "unknown" if self._was_reset else "undone"
             if outcome == "committed":

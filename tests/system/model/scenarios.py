@@ -7,6 +7,7 @@ import re
 from typing import Literal, TypeAlias
 
 from pydantic import BaseModel
+from temporalio.exceptions import ActivityError, ApplicationError, RetryState
 
 PlainKind: TypeAlias = Literal["tool", "quick", "undoable", "remote"]
 """Steps that create an item and have a lookup."""
@@ -134,7 +135,9 @@ Outage: TypeAlias = Literal[
 
 Locking: TypeAlias = Literal["declared", "step"]
 
-Outcome: TypeAlias = Literal["committed", "undone", "incomplete", "abandoned", "taken over", "unknown"]
+Outcome: TypeAlias = Literal[
+    "committed", "undone", "incomplete", "abandoned", "taken over", "out of time", "unknown"
+]
 """What a caller learned. An `abandoned` saga is undone later. An `unknown` one may have made a final commit."""
 
 ID_SUFFIXES = ("", ", ", '{"a": 1}', "\\", "/", "\n", "ä" * 80)
@@ -411,7 +414,17 @@ def build_request(step: Step) -> dict[str, str]:
     return {"step": step.name} | (record if step.value else {})
 
 
+def has_run_out_of_time(error: BaseException | None) -> bool:
+    """Return whether a saga was given up because Temporal would retry no activity past the workflow's timeout."""
+    if not isinstance(error, ApplicationError) or error.type != "SagaTakenOver":
+        return False
+    cause = error.__cause__
+    return isinstance(cause, ActivityError) and cause.retry_state is RetryState.TIMEOUT
+
+
 def classify_failure(error: BaseException | None) -> Outcome:
     """Return what a block's error means to its caller."""
+    if has_run_out_of_time(error):
+        return "out of time"
     special: dict[str, Outcome] = {"UndoIncomplete": "incomplete", "SagaTakenOver": "taken over"}
     return special.get(getattr(error, "type", ""), "undone")

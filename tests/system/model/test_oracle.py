@@ -3,10 +3,11 @@
 from types import SimpleNamespace
 
 import pytest
-from temporalio.exceptions import ApplicationError
+from temporalio.exceptions import ActivityError, ApplicationError, RetryState
 
 from rescind.reconciliation import Alert, Question, Severity
 from tests.support.exemptions import Exemption, count_exemptions
+from tests.system.model.driver import Driver
 from tests.system.model.oracle import Observation, Rule, find_violations, is_original_error
 from tests.system.model.provider import LATE_SECONDS, OUTSIDE_WRITER, Effect, Provider, ProviderCall
 from tests.system.model.scenarios import (
@@ -20,6 +21,7 @@ from tests.system.model.scenarios import (
     Step,
     Work,
     WorkKind,
+    classify_failure,
 )
 
 
@@ -412,3 +414,52 @@ async def test_undo_may_overwrite_only_an_overlapping_write_that_is_stuck(calls,
         violations = find_violations(provider, {"a": Observation("undone", 9), "b": Observation(outcome, 9)})
     rules = {each.rule for each in violations} & {Rule.LOST_WORK, Rule.STALL}
     assert rules | {exemption for exemption, _ in excused} == expected
+
+
+@pytest.mark.parametrize(
+    ("kind", "state", "outcome"),
+    [
+        ("SagaTakenOver", RetryState.TIMEOUT, "out of time"),
+        ("SagaTakenOver", RetryState.NON_RETRYABLE_FAILURE, "taken over"),
+        ("SagaUndone", RetryState.TIMEOUT, "undone"),
+    ],
+)
+def test_only_a_takeover_whose_retries_timed_out_is_out_of_time(kind, state, outcome) -> None:
+    error = ApplicationError("failed", type=kind)
+    error.__cause__ = ActivityError(
+        "Activity task failed",
+        scheduled_event_id=1,
+        started_event_id=2,
+        identity="worker",
+        activity_type="rescind.open_unwind",
+        activity_id="unwind",
+        retry_state=state,
+    )
+    assert classify_failure(error) == outcome
+
+
+@pytest.mark.parametrize(
+    ("interruption", "saga", "is_retried", "outcome"),
+    [
+        ("timeout", "a", False, "abandoned"),
+        ("timeout", "b", True, "abandoned"),
+        ("timeout", "b", False, "undone"),
+        (None, "a", False, "undone"),
+    ],
+)
+def test_only_a_workflow_with_a_timeout_may_leave_its_rollback_to_the_sweeper(
+    interruption, saga, is_retried, outcome
+) -> None:
+    scenario = Scenario(
+        name="n",
+        first=_build_program("a", Step(name="a-0", kind="tool")),
+        second=_build_program("b", Step(name="b-0", kind="tool")),
+        neighbour="restart",
+        interruption=interruption,
+        is_retried=is_retried,
+    )
+    driver = Driver(SimpleNamespace(get_workflow_handle=str), scenario, servers=None)
+    with count_exemptions(None) as excused:
+        driver._observe({saga: "out of time"})
+    assert driver.observations[saga].outcome == outcome
+    assert excused == ({(Exemption.EARLY_TIMEOUT, "n")} if outcome == "abandoned" else set())
