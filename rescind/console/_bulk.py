@@ -106,7 +106,8 @@ class _BulkPages(Generic[TargetT]):
                 _BulkForm, values | ({"who": visit.session.name} if visit.session.name else {})
             )
         except HTTPException as error:
-            draft, query = Draft(fields, error.detail), visit.request.url.query
+            draft = Draft(fields, error.detail)
+            query = visit.request.url.query
             if preview := await visit.show_draft(self.show_preview, query, draft, error.status_code):
                 return preview
             raise
