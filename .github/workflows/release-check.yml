@@ -83,7 +83,7 @@ jobs:
       - if: ${{ !cancelled() }}
         run: make release-check AREA=rescind/agents
       - if: ${{ !cancelled() }}
-        run: make release-check AREA=rescind/reconciliation
+        run: make release-check AREA=rescind/alerts
       - if: ${{ !cancelled() }}
         run: .venv/bin/python -m pytest tests/docs/test_agent_activities_page.py -k strands
       # The tests of Docker's client start an engine of their own, as root.
