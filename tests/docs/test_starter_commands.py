@@ -17,9 +17,11 @@ from typing import Any
 
 import pytest
 
+import embedded
 from demo._environment_plan import build_plan
 from embedded import isolated
 from embedded.scripted_model import calls, scripted_model
+from embedded.world import snapshot
 from tests.docs.pages import ROOT, text
 from tests.support.containers import ENGINE_SETTING, none_stays
 from tests.support.forked import kill_on_exit, read_until, run, start
@@ -63,10 +65,6 @@ def list_commands(page: str, *, with_graph: bool = True) -> list[list[str]]:
         if command[0] == "starter.py"
         or command[2] in ("put", "take", "world", "order", "fault", "agent", "graph")
     ]
-
-
-def test_readme_repeats_commands_of_example_page() -> None:
-    assert all(command in list_commands("docs/example.md") for command in list_commands("README.md"))
 
 
 @contextmanager
@@ -174,6 +172,30 @@ def test_example_page_commands_print_documented_output_and_exit_codes(tmp_path: 
         re.findall(r"│ (flights|hotels|blind)/", world) == ["flights"] * 2 + ["hotels"] * 2
     )  # Rome and Oslo
     assert len(re.findall(r"│ ops +│ The environment red is ready\. +│", world)) == 1
+
+
+@pytest.mark.release
+def test_readme_commands_roll_back_each_story(tmp_path: Path) -> None:
+    rows = re.findall(r"(?m)^\|.*\(workflows/\w+\.py\).*$", text("README.md"))
+    undone = []
+    with make_up(tmp_path) as environment:
+        services = embedded.environment(embedded.running(tmp_path))
+        before = snapshot(services)
+        for row in rows:
+            *faults, story = (shlex.split(command) for command in re.findall(r"`python (.+?)`", row))
+            for fault in faults:
+                assert run(fault, environment).code == 0
+            result = run(story, environment)
+            assert result.code == 1, result.out
+            undone.append(list(dict.fromkeys(re.findall(r"↶ +(\w+)#1 +undone", result.out))))
+        after = snapshot(services)
+    assert undone == [
+        ["migrate", "create_bucket", "create_branch"],
+        ["create_invoice", "set_status"],
+        ["book_seats"],
+    ]
+    for part in ("git", "buckets", "databases", "orders", "invoices", "bookings"):
+        assert getattr(after, part) == getattr(before, part), part
 
 
 def plan_story(request: dict[str, Any]) -> dict[str, Any]:
