@@ -112,6 +112,13 @@ def pay_and_try_receipt(order):
     return payment
 
 
+def pay_invoice_and_try_receipt(order):
+    payment = pay_and_invoice(order)
+    with suppress(httpx.HTTPError):
+        create("receipt", order)
+    return payment
+
+
 def log_in_and_pay(order):
     create("token", "nobody")
     return pay(order)
@@ -158,6 +165,21 @@ declare("client_retries", pay_with_retry("Unused"), lookup=find_payment, idempot
 declare("client_retries_with_key", pay_with_retry("Idempotency-Key"), lookup=find_payment, idempotent=False)
 declare("two_writes", pay_and_invoice, lambda order, _: remove_all(order))
 declare("optional_write", pay_and_try_receipt, lambda order, _: remove_all(order))
+declare(
+    "optional_write_without_keys",
+    pay_and_try_receipt,
+    lambda order, _: remove_all(order),
+    lookup=find_payment,
+    idempotent=False,
+)
+declare(
+    "required_and_optional_write",
+    pay_invoice_and_try_receipt,
+    lambda order, _: remove_all(order),
+    lookup=find_payment,
+    idempotent=False,
+    classify_error=None,
+)
 declare("token", log_in_and_pay)
 declare("retry_changes_result", pay_and_say_if_new, lambda _, payment: payment and remove(payment))
 declare("undo_ignores_status", undo=lambda _, payment: api.delete(f"/{payment}"))

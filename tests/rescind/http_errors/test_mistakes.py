@@ -2,6 +2,7 @@
 
 import logging
 import uuid
+from collections import Counter
 
 import pytest
 from temporalio.plugin import SimplePlugin
@@ -44,6 +45,14 @@ async def test_mistake_fails_only_the_runs_that_show_it(check, name, verdict, re
         assert any("payment" in change.what or "label" in change.what for change in point.left)
 
 
+async def test_optional_write_does_not_excuse_a_required_one(check):
+    report = await check("required_and_optional_write")
+    failed = Counter(point.why.partition(",")[0] for point in report.wrong)
+    assert failed["write 1"] == 3  # each lost response leaves the invoice unsent
+    assert "write 3" not in failed
+    assert not [point for point in report.wrong if point.why.startswith("write 2") and "403" not in point.why]
+
+
 async def test_tool_and_the_last_compensation_get_their_errors(check):
     report = await check("book", faults=[Fault.HTTP_ERROR, Fault.REGRETTED])
     assert [(point.step, point.found) for point in report.wrong] == [
@@ -64,12 +73,14 @@ async def test_undo_after_a_lost_response_shows_a_wrong_result(check):
     [
         (["buy_label", "confirm"], "6 passed"),
         (["optional_write"], "6 passed, 1 left out"),
+        (["optional_write_without_keys"], None),
         (["token?", "ship"], "8 passed, 1 left out; no HTTP request was seen in: http_ship"),
         in_ci(["undo_is_not_repeated", "confirm"], None),
     ],
     ids=[
         "the manual's SDK",
         "optional write",
+        "optional write after a lost response",
         "optional step",
         "half an undo alerts",
     ],

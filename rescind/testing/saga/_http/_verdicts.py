@@ -8,6 +8,7 @@ applies:
 | It timed out | The client waits a minute before it retries |
 | A write reached the provider twice with one idempotency key | Stripe ignores the second, but localstripe does not |
 | The call returned without the failed write, and the workflow went on | The receipt is optional |
+| The lookup replaced a lost response, and every later write is optional | The receipt was never sent |
 | An operator is alerted that the compensation may have stopped halfway | The refund is not safe to repeat |
 
 The rule about the step's own effect leaves out what the workflow does after a real decline. For example, it ships
@@ -34,6 +35,8 @@ from rescind.testing.saga._runner import RunResult
 
 _WRONG_STATE_VERDICTS = frozenset({RunVerdict.SILENT, RunVerdict.DIFFERENT, RunVerdict.LOST_WORK})
 
+_HttpRuns = Sequence[tuple[HttpRun, RunResult | None]]
+
 
 @dataclass(slots=True)
 class HttpFindings:
@@ -52,9 +55,7 @@ class HttpFindings:
     warnings: list[str] = field(default_factory=list[str])
 
 
-def judge_http_runs(
-    runs: Sequence[tuple[HttpRun, RunResult | None]], evaluator: FaultRunEvaluator
-) -> HttpFindings:
+def judge_http_runs(runs: _HttpRuns, evaluator: FaultRunEvaluator) -> HttpFindings:
     """Judge each planned run. One that was not made, or not finished, has no result."""
     findings = HttpFindings()
     suspects = list[str]()
@@ -67,7 +68,7 @@ def judge_http_runs(
         if is_ignored and not evaluator.is_reported_by_application(point):
             point = replace(point, found=RunVerdict.SILENT, why="only the lookup noticed")
             findings.wrong.append(_explain_point(point, planned.fault, result, evaluator))
-        elif point.found in _WRONG_STATE_VERDICTS and _shows_mistake(planned, result, evaluator):
+        elif point.found in _WRONG_STATE_VERDICTS and _shows_mistake(planned, result, runs, evaluator):
             findings.wrong.append(_explain_point(point, planned.fault, result, evaluator))
         elif point.is_right:
             findings.passed += 1
@@ -82,12 +83,16 @@ def judge_http_runs(
     return findings
 
 
-def _shows_mistake(planned: HttpRun, result: RunResult, evaluator: FaultRunEvaluator) -> bool:
+def _shows_mistake(
+    planned: HttpRun, result: RunResult, runs: _HttpRuns, evaluator: FaultRunEvaluator
+) -> bool:
     record = result.injector.http.record
     step = planned.fault.step.removeprefix(UNDO_PREFIX)
     if record.is_abandoned or record.has_repeated_key or step in result.sagas.unrepeated:
         return False
     if not planned.fault.is_in_undo and _has_done_without_write(planned.fault, result):
+        return False
+    if _has_skipped_only_optional_writes(planned.fault, result, runs):
         return False
     if _has_wrong_effect(step, planned.source, evaluator):  # that is the finding of another run
         return False
@@ -103,6 +108,27 @@ def _has_done_without_write(fault: HttpFault, result: RunResult) -> bool:
     if not record.has_returned or (record.was_resent and fault.failure in LOST_RESPONSES):
         return False
     return result.undone_after_commit or fault.step not in result.sagas.undone_steps
+
+
+def _has_skipped_only_optional_writes(fault: HttpFault, result: RunResult, runs: _HttpRuns) -> bool:
+    """Return whether the step succeeded by its lookup, and can do without the writes that its call never reached.
+
+    A write is optional if the call returned in the run that refused it. For example, a call opens a ticket, and ignores
+    any error from adding a label. If the ticket's response is lost, the lookup finds the ticket, which lacks the label.
+    """
+    http = result.injector.http
+    if fault.write is None or fault.failure not in LOST_RESPONSES or fault.step in result.sagas.undone_steps:
+        return False
+    if fault.step in http.writes or http.record.was_resent:  # a retry or a resend may have doubled the effect
+        return False
+    later = [
+        (other.fault, refused)
+        for other, refused in runs
+        if other.fault.step == fault.step
+        and other.fault.failure is Failure.FORBIDDEN
+        and (other.fault.write or 0) > fault.write
+    ]
+    return bool(later) and all(refused and _has_done_without_write(each, refused) for each, refused in later)
 
 
 def _has_wrong_effect(step: str, result: RunResult, evaluator: FaultRunEvaluator) -> bool:
