@@ -9,8 +9,10 @@ from temporalio.client import WorkflowExecutionStatus
 from temporalio.exceptions import ApplicationError
 
 from rescind import Restoration, undoable
-from rescind._core.protocol._payloads import FailedAttempt
+from rescind._core.contract._sentences import UNDO_WAIT_PREFIX
+from rescind._core.protocol._payloads import EFFECT_REMAINS_FAILURE_TYPE, FailedAttempt
 from rescind._core.protocol._states import RecordState
+from rescind._core.worker._undo_errors import UNCONFIRMED_UNDO_PREFIX
 from rescind.testing import Fault, RunVerdict, SagaNotTried, SagaNotWhole
 from rescind.testing.saga import _runner
 from rescind.testing.saga._broken_undos import UndoHistory, find_broken_undos
@@ -60,6 +62,17 @@ def test_only_an_undo_that_did_something_during_its_run_counts_as_working():
         history.note_success("undo of pay", Restoration.exact())
     assert list(find_broken_undos([failing, idle, late])) == ["undo of pay"]
     assert find_broken_undos([failing, working]) == {}
+
+
+@pytest.mark.parametrize(
+    ("prefix", "broken"),
+    [(UNCONFIRMED_UNDO_PREFIX, ["undo of pay"]), (UNDO_WAIT_PREFIX, [])],
+    ids=["effect remains", "wait"],
+)
+def test_undo_that_returned_is_broken_only_if_its_effect_remains(prefix, broken):
+    history = UndoHistory()
+    history.note_failure("undo of pay", ApplicationError(prefix, type=EFFECT_REMAINS_FAILURE_TYPE), 0)
+    assert list(find_broken_undos([history])) == broken
 
 
 @pytest.mark.ci

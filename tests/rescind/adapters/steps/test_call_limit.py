@@ -3,6 +3,7 @@
 import pytest
 
 from rescind import undoable
+from rescind._core.saga._agent_frameworks import find_framework_failure
 from tests.rescind.adapters.steps.app import in_saga
 from tests.rescind.adapters.steps.test_rejected import Tenants, insert
 
@@ -42,3 +43,8 @@ async def test_call_limit_undoes_the_saga_unless_the_block_catches_it(app, body,
     async with app.serve(*tenants.activities):
         assert await app.run(body) == outcome
     assert (tenants.attempts, len(tenants.rows)) == (1, rows)
+
+
+def test_call_limit_is_a_failure_unlike_another_error_of_the_same_name():
+    limit, namesake = LlmCallsLimitExceededError(), type("LlmCallsLimitExceededError", (Exception,), {})()
+    assert (find_framework_failure(limit), find_framework_failure(namesake)) == (limit, None)

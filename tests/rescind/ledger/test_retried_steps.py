@@ -1,0 +1,20 @@
+"""What a step keeps when it starts afresh after attempts without an effect."""
+
+import pytest
+
+from rescind.evidence._classification import AttemptOutcome
+from rescind.ledger import Go
+from tests.rescind.ledger.steps import begin, undoing
+
+
+@pytest.mark.parametrize(("digest", "is_kept"), [("ada", True), ("bob", False)])
+async def test_absence_before_the_call_is_kept_only_for_the_same_request(ledger, address, digest, is_kept):
+    at = address()
+    first = await begin(ledger, at, digest="ada")
+    await ledger.finish(at, first.attempt, AttemptOutcome.REFUSED, facts={"was_absent": True})
+
+    retry = await begin(ledger, at, digest=digest)
+
+    assert isinstance(retry, Go)
+    await ledger.finish(at, retry.attempt, AttemptOutcome.APPLIED, result={"id": 1})
+    assert ("was_absent" in ((await undoing(ledger, at)).facts or {})) is is_kept
