@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.pages import replace_text, run_pytest, text, use_recipe, write_project
+from tests.docs.pages import replace_text, run_pytest, text, use_recipe, write_files, write_project
 
 CONFTEST = """
 import asyncio, json, os, threading
@@ -142,6 +142,103 @@ async def test_route_says_that_an_undo_is_unverified(client, monkeypatch):
     assert "not be verified" in response.text and "rolled back" not in response.text
 """
 
+CANCELLATION_TESTS = """
+import asyncio, threading
+
+import httpx
+import pytest
+
+import shop
+from rescind import get_saga_report
+from rescind.recovery import UndoSagaInput, start_undo
+from web import app, lifespan
+
+@pytest.fixture
+async def post(client):
+    async def post(path, **params):
+        return (await web.post(f"/orders/{path}", params=params)).status_code
+
+    async with lifespan(app), httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://shop") as web:
+        yield post
+
+def hold(monkeypatch, method):
+    # Returns the kinds of record that the shop's method was called for, and the gate at which it waits.
+    calls, gate, original = [], threading.Event(), getattr(shop.Service, method)
+
+    def held(service, *args, key):
+        calls.append(service.kind)
+        assert gate.wait(60)
+        return original(service, *args, key=key)
+
+    monkeypatch.setattr(shop.Service, method, held)
+    return calls, gate
+
+async def until_called(calls):
+    async with asyncio.timeout(60):
+        while not calls:
+            await asyncio.sleep(0.02)
+
+def list_kinds():
+    return [kind for _, kind, _, _ in shop.list_records()]
+
+async def test_double_click_and_repeated_request_undo_once(post, monkeypatch):
+    assert await post("twice", item="chair") == 200
+    cancelled, gate = hold(monkeypatch, "cancel")
+    clicks = asyncio.as_completed([post("twice/cancel"), post("twice/cancel")])
+    assert await next(clicks) == 409
+    gate.set()
+    assert (await next(clicks), list_kinds()) == (200, [])
+    assert (await post("twice/cancel"), cancelled) == (200, ["parcel", "payment", "reservation"])
+
+async def test_unknown_and_failed_orders_are_not_cancelled(post):
+    assert await post("unknown/cancel") == 404
+    assert [await post("piano", item="piano"), await post("piano/cancel")] == [422, 409]
+    assert [await post("safe", item="safe"), await post("safe/cancel")] == [500, 409]
+    assert list_kinds() == ["payment"]
+
+async def test_running_order_is_not_cancelled(post, monkeypatch):
+    created, gate = hold(monkeypatch, "create")
+    placing = asyncio.create_task(post("running", item="chair"))
+    await until_called(created)
+    assert await post("running/cancel") == 409
+    gate.set()
+    assert (await placing, list_kinds()) == (200, ["reservation", "payment", "parcel"])
+
+async def test_operators_undo_of_one_step_is_not_taken_for_a_refund(client, post, monkeypatch):
+    assert await post("part", item="chair") == 200
+    cancelled, gate = hold(monkeypatch, "cancel")
+    saga = (await get_saga_report(client.get_workflow_handle("order-part"))).saga
+    recall = UndoSagaInput(saga=saga, who="anna", why="wrong address", committed=True, steps=("ship#1",))
+    undo = await start_undo(client, recall, join=False)
+    assert await post("part/cancel") == 409
+    gate.set()
+    assert ((await undo.result()).is_fully_undone, list_kinds()) == (True, ["reservation", "payment"])
+    assert (await post("part/cancel"), cancelled) == (200, ["parcel", "payment", "reservation"])
+
+@pytest.mark.parametrize(("decision", "status"), [("retry", 200), ("resolve", 200), ("waive", 500)])
+async def test_declined_refund_is_an_error_until_it_is_made(client, post, monkeypatch, decision, status):
+    assert await post(decision, item="chair") == 200
+    with monkeypatch.context() as patch:
+        cancel = shop.Service.cancel
+
+        def decline_refund(service, record, *, key):
+            if service is shop.payments:
+                raise shop.Declined("the card has expired")
+            cancel(service, record, key=key)
+
+        patch.setattr(shop.Service, "cancel", decline_refund)
+        assert [await post(f"{decision}/cancel") for _ in range(2)] == [500, 500]
+    [(payment, kind, _, _)] = shop.list_records()
+    assert kind == "payment"
+
+    if decision == "resolve":
+        shop.cancel_record(payment, "by hand")
+    saga = (await get_saga_report(client.get_workflow_handle(f"order-{decision}"))).saga
+    reconciliation = client.get_workflow_handle(f"rescind-reconcile/{saga}")
+    await reconciliation.execute_update(decision, {"step": "charge#1", "who": "anna", "note": "refunded"})
+    assert (await post(f"{decision}/cancel"), list_kinds()) == (status, [] if status == 200 else ["payment"])
+"""
+
 
 @pytest.mark.parametrize("name", ["shop", "activities", "workflow"])
 def test_demo_runs_same_code_as_generated_project(name: str) -> None:
@@ -152,6 +249,16 @@ def test_demo_runs_same_code_as_generated_project(name: str) -> None:
         return sorted(map(ast.dump, ast.parse(source).body))
 
     assert parse(f"demo/orders/{name}.py") == parse(f"rescind/cli/project/{name}.py.txt")
+
+
+@pytest.mark.timeout(600)
+def test_route_cancels_a_completed_order_and_reports_only_a_refund_that_was_made(tmp_path: Path) -> None:
+    write_project(tmp_path)
+    write_files("docs/recipes.md", tmp_path)
+    (tmp_path / "conftest.py").write_text(CONFTEST)
+    (tmp_path / "test_cancellations.py").write_text(CANCELLATION_TESTS)
+    process = run_pytest(tmp_path, "test_cancellations.py", "--tb=short", NO_PROXY="*")
+    assert "7 passed" in process.stdout, process.stdout + process.stderr
 
 
 @pytest.mark.release
