@@ -45,6 +45,20 @@ async def test_mistake_fails_only_the_runs_that_show_it(check, name, verdict, re
         assert any("payment" in change.what or "label" in change.what for change in point.left)
 
 
+@pytest.mark.ci
+async def test_write_that_no_run_has_refused_is_not_taken_for_required(checked_client, url):
+    orders = [uuid.uuid4().hex for _ in range(7)]  # enough for the first write's runs, but not the second's
+    report = await check_saga(
+        steps.RunSteps,
+        lambda: (orders.pop(), ["optional_write_without_keys"]),
+        lambda arguments: provider.list_kinds(arguments[0]),
+        activities=steps.ACTIVITIES,
+        temporal=checked_client,
+        faults=[Fault.HTTP_ERROR],
+    )
+    assert (report.wrong, orders) == ((), [])
+
+
 async def test_optional_write_does_not_excuse_a_required_one(check):
     report = await check("required_and_optional_write")
     failed = Counter(point.why.partition(",")[0] for point in report.wrong)

@@ -8,7 +8,7 @@ applies:
 | It timed out | The client waits a minute before it retries |
 | A write reached the provider twice with one idempotency key | Stripe ignores the second, but localstripe does not |
 | The call returned without the failed write, and the workflow went on | The receipt is optional |
-| The lookup replaced a lost response, and every later write is optional | The receipt was never sent |
+| The lookup replaced a lost response, and no later write proved to be required | The receipt was never sent |
 | An operator is alerted that the compensation may have stopped halfway | The refund is not safe to repeat |
 
 The rule about the step's own effect leaves out what the workflow does after a real decline. For example, it ships
@@ -111,10 +111,10 @@ def _has_done_without_write(fault: HttpFault, result: RunResult) -> bool:
 
 
 def _has_skipped_only_optional_writes(fault: HttpFault, result: RunResult, runs: _HttpRuns) -> bool:
-    """Return whether the step succeeded by its lookup, and can do without the writes that its call never reached.
+    """Return whether the step succeeded by its lookup, and may do without the writes that its call never reached.
 
-    A write is optional if the call returned in the run that refused it. For example, a call opens a ticket, and ignores
-    any error from adding a label. If the ticket's response is lost, the lookup finds the ticket, which lacks the label.
+    For example, a call opens a ticket, and ignores any error from adding a label. If the ticket's response is lost, the
+    lookup finds the ticket, which lacks the label.
     """
     http = result.injector.http
     if fault.write is None or fault.failure not in LOST_RESPONSES or fault.step in result.sagas.undone_steps:
@@ -128,7 +128,17 @@ def _has_skipped_only_optional_writes(fault: HttpFault, result: RunResult, runs:
         and other.fault.failure is Failure.FORBIDDEN
         and (other.fault.write or 0) > fault.write
     ]
-    return bool(later) and all(refused and _has_done_without_write(each, refused) for each, refused in later)
+    return bool(later) and not any(_is_required_write(other, refused) for other, refused in later)
+
+
+def _is_required_write(fault: HttpFault, refused: RunResult | None) -> bool:
+    """Return whether the run that refused a write shows that the call needs it. An incomplete run shows nothing."""
+    if refused is None or refused.has_timed_out:
+        return False
+    record = refused.injector.http.record
+    if record.request is None or record.is_abandoned:
+        return False
+    return not _has_done_without_write(fault, refused)
 
 
 def _has_wrong_effect(step: str, result: RunResult, evaluator: FaultRunEvaluator) -> bool:
