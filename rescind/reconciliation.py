@@ -1,8 +1,8 @@
 """Reconciliation: one durable workflow for each saga with steps that are stuck or in doubt.
 
 A program can make an operator's decisions. Send this workflow a Temporal Update with the command's name, such as
-`retry` or `resolve`, and an input such as `{"step": "charge#1", "who": "anna", "note": "refunded"}`. To retry an "undo
-not repeated", add `"repeat": true`.
+`retry` or `resolve`, and an input such as `{"step": "charge#1", "who": "anna", "note": "refunded"}`. An "undo not
+repeated" may have no running workflow to receive the Update, so decide about that with the `rescind` command.
 
 The workflow's ID is `rescind-reconcile/` and the saga's full ID, as in `rescind-reconcile/order-17/<first run ID>`. If
 that exceeds 255 bytes, the saga's ID is replaced with its SHA-256 hash in hexadecimal. Terminating the workflow does

@@ -222,6 +222,8 @@ async def test_preview_and_report_of_an_operators_undo_name_the_calls_without_an
         result_type=SagaUndoPreview,
     )
     assert preview.untracked_calls == (await (await undo(handle)).result()).beside == [NAME]
+    repeated = await (await undo(handle)).result()
+    assert (repeated.beside, repeated.is_fully_undone) == ([NAME], False)
     assert await get_alerts(sagas, get_saga(handle)) == []
 
 
