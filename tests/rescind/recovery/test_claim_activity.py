@@ -217,6 +217,15 @@ async def test_claim_names_the_steps_queue_and_the_calls_without_an_undo(stage: 
     assert (result.records[0].reversal.queue, result.beside) == ("another", ["mail"])
 
 
+async def test_closed_saga_is_not_claimed_and_keeps_its_calls_without_an_undo(stage: Stage) -> None:
+    saga = await stage.add("no_op", "unwinding")
+    await stage.ledger.report(saga.id, 0, {"saga": saga.name, "outcome": "undone", "beside": ["sms"]})
+
+    result = await claim(stage, saga, **WHOLE)
+
+    assert (result.epoch, result.beside) == (None, ["sms"])
+
+
 @pytest.mark.parametrize(
     ("positions", "steps", "expected"),
     [
