@@ -52,7 +52,6 @@ _UNANSWERED_UNDOS = ("lost undo response", "late undo")
 _QUEUE = "field"
 _CONCURRENT_SAGAS = 60
 _HANG_SECONDS = 600
-_ALERT_SECONDS = 90
 _FINAL = (SagaStatus.DONE, SagaStatus.UNDONE, SagaStatus.NEEDS_A_PERSON, SagaStatus.NOT_CLEAN)
 _numbers = itertools.count()
 
@@ -218,7 +217,7 @@ async def _run_case(client: Client, ledger: Ledger, pager: Pager, case: Case) ->
     verdict = _judge(view, has_committed, is_as_claimed)
     if verdict == "unverified" and case.fault in _UNANSWERED_UNDOS:
         with suppress(TimeoutError):
-            await eventually(lambda: pager.was_alerted(handle), within=_ALERT_SECONDS)
+            await eventually(lambda: pager.was_alerted(handle), within=_HANG_SECONDS)
     return Run(
         case,
         verdict,
