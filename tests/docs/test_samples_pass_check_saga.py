@@ -93,6 +93,12 @@ CHECKED_BY = {
     "docs/test_database_samples.py::test_step_with_its_key_in_a_unique_column_passes_check_saga_on_sqlite": {
         "recipes": "bookings.py"
     },
+    "workflows/test_at_every_step.py::test_order_completes_or_is_undone_with_fault_at_each_step": {
+        "README": "fulfil_order.py:FulfilOrder"
+    },
+    "workflows/test_at_every_step.py::test_trip_completes_or_is_undone_with_fault_at_each_step": {
+        "README": "airline_seats.py"
+    },
     "system/webhooks/test_checks.py::test_recipe_passes_check_saga": {
         "webhooks": "payments.py by_signal.py:PayBySignal by_polling.py:PayByPolling by_completion.py:PayByCompletion"
     },

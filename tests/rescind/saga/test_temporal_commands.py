@@ -324,22 +324,22 @@ class Bookings:
         self.is_booked, self.refunds = False, 0
 
     @activity.defn
-    async def book_room(self) -> str:
+    async def book_hammock(self) -> str:
         self.is_booked = True
         return "room-1"
 
-    async def find_room(self) -> str | None:
+    async def find_hammock(self) -> str | None:
         return "room-1" if self.is_booked else None
 
     @activity.defn
-    async def cancel_room(self, _room: str) -> None:
+    async def cancel_hammock(self, _room: str) -> None:
         if self.is_booked:
             self.is_booked = False
             raise ConnectionError
         self.refunds += 1
 
 
-undoable(Bookings.book_room, undo=Bookings.cancel_room, lookup=Bookings.find_room, idempotent=True)
+undoable(Bookings.book_hammock, undo=Bookings.cancel_hammock, lookup=Bookings.find_hammock, idempotent=True)
 
 
 @pytest.mark.usefixtures("task_queue")
@@ -355,13 +355,13 @@ async def test_retry_of_an_unrepeated_undo_needs_update_with_start_and_repeat(se
             task_queue="rescind-operations",
             id_conflict_policy=WorkflowIDConflictPolicy.USE_EXISTING,
         )
-        decision = {"step": "book_room#1", "who": "anna", "note": "not refunded", **fields}
+        decision = {"step": "book_hammock#1", "who": "anna", "note": "not refunded", **fields}
         await shop.client.execute_update_with_start_workflow(
             "retry", decision, start_workflow_operation=reconciliation
         )
 
-    async with shop.serve(bookings.book_room, bookings.cancel_room, alerts=[PAGER]):
-        handle = await shop.start(app.in_saga(lambda: app.call("book_room"), fail=True))
+    async with shop.serve(bookings.book_hammock, bookings.cancel_hammock, alerts=[PAGER]):
+        handle = await shop.start(app.in_saga(lambda: app.call("book_hammock"), fail=True))
         await get_outcome(handle)
         await eventually(lambda: list_alerts(handle) == {"unrepeated-undo"})
 

@@ -50,14 +50,17 @@ async def test_undo_alerts_and_is_retried_by_a_new_worker_on_the_steps_queue(
     shared, host = App(address, namespace, ledger_dsn), App(address, namespace, ledger_dsn)
     body = in_saga(then_pause(lambda: call("upload", task_queue=host.queue)), fail=True)
 
+    def list_alerts():  # the sweep also reports the namespaces that other tests have left in the ledger
+        return [alert for alert in pager.alerts if str(alert.saga).startswith(f"{handle.id}/")]
+
     async with shared.serve(bucket.upload, bucket.delete, operations=True, alerts=[pager]):
         async with host.serve(bucket.upload, bucket.delete):
             handle = await shared.start_paused(body)
         await (handle.terminate() if outcome == "TerminatedError" else handle.signal(RunBody.resume))
         assert await get_outcome(handle) == outcome
         await look_once(shared.client, handle.id, Sweeping())
-        await eventually(lambda: pager.was_alerted(handle))
-        assert (len(bucket.objects), [each.step for each in pager.alerts[0].effects]) == (1, ["upload#1"])
+        await eventually(list_alerts)
+        assert (len(bucket.objects), [each.step for each in list_alerts()[0].effects]) == (1, ["upload#1"])
 
         monkeypatch.setattr(TIMINGS, "worker_wait", 60 * SECOND)
         async with host.serve(bucket.upload, bucket.delete):
@@ -67,4 +70,4 @@ async def test_undo_alerts_and_is_retried_by_a_new_worker_on_the_steps_queue(
         assert (retried.code, bucket.objects) == (0, set()), retried.err
         view = await Sagas(shared.client, ledger, shared.queue).view(handle)
         assert build_report_from_ledger(view).is_fully_undone
-        await eventually(lambda: pager.alerts[-1].number == 0)
+        await eventually(lambda: list_alerts()[-1].number == 0)
