@@ -269,7 +269,8 @@ async def test_pause_during_an_attempt_is_alerted_and_repeats_no_effect(
     await temporal(f"{scope} pause", handle, *target)
     if does_fail:
         world.release(call)
-        await until_retry_is_pending(handle)
+        if scope == "activity":  # in a paused workflow, the retry can end before anybody sees it pending
+            await until_retry_is_pending(handle)
 
     await expect_stall(sagas, handle, "no-progress" if is_undo else "held-up")
     assert "a" in world.things
