@@ -18,6 +18,18 @@ def in_ci(*values):
     return pytest.param(*values, marks=pytest.mark.ci)
 
 
+def check_with_orders(client, name, orders):
+    """Check one step, taking each run's input from a list that can run out."""
+    return check_saga(
+        steps.RunSteps,
+        lambda: (orders.pop(), [name]),
+        lambda arguments: provider.list_kinds(arguments[0]),
+        activities=steps.ACTIVITIES,
+        temporal=client,
+        faults=[Fault.HTTP_ERROR],
+    )
+
+
 @pytest.mark.parametrize(
     ("name", "verdict", "requests", "fix"),
     [
@@ -48,14 +60,7 @@ async def test_mistake_fails_only_the_runs_that_show_it(check, name, verdict, re
 @pytest.mark.ci
 async def test_write_that_no_run_has_refused_is_not_taken_for_required(checked_client, url):
     orders = [uuid.uuid4().hex for _ in range(7)]  # enough for the first write's runs, but not the second's
-    report = await check_saga(
-        steps.RunSteps,
-        lambda: (orders.pop(), ["optional_write_without_keys"]),
-        lambda arguments: provider.list_kinds(arguments[0]),
-        activities=steps.ACTIVITIES,
-        temporal=checked_client,
-        faults=[Fault.HTTP_ERROR],
-    )
+    report = await check_with_orders(checked_client, "optional_write_without_keys", orders)
     assert (report.wrong, orders) == ((), [])
 
 
@@ -181,14 +186,7 @@ async def test_interceptors_state_reader_and_alert_channel_are_left_alone(connec
 
 async def test_running_out_of_inputs_fails_no_run(checked_client, caplog):
     orders = [uuid.uuid4().hex for _ in range(4)]  # the baseline takes two, and the permanent failure one
-    report = await check_saga(
-        steps.RunSteps,
-        lambda: (orders.pop(), ["correct"]),
-        lambda arguments: provider.list_kinds(arguments[0]),
-        activities=steps.ACTIVITIES,
-        temporal=checked_client,
-        faults=[Fault.HTTP_ERROR],
-    )
+    report = await check_with_orders(checked_client, "correct", orders)
     assert str(report.require()).endswith("1 passed, 3 left out")
     assert any(
         record.levelno == logging.ERROR and record.exc_info[0] is IndexError for record in caplog.records

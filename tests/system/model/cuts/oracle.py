@@ -311,11 +311,8 @@ def _find_missed_quick_undos(
     for key in failed & cut.timeline.find_running_quick_undos(cut.moment.at):
         before, after = true.steps[key].row, found.steps[key].row
         changed = {column for column in after if after[column] != before[column]}
-        if (before["state"], after["state"]) == ("undoing", "stuck") and changed <= {
-            "state",
-            "stage",
-            "error",
-        }:
+        is_stuck_again = (before["state"], after["state"]) == ("undoing", "stuck")
+        if is_stuck_again and changed <= {"state", "stage", "error"}:
             missed.add(key)
     return missed
 
