@@ -18,6 +18,7 @@ from rescind import Catalogue
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.failover._history_scan import HistoryScan
+from rescind._core.failover._ledger_calls import ActivityAttempt
 from rescind._core.failover._ledger_rebuild import LedgerRebuilder
 from rescind._core.failover._watcher import complete_effects
 from rescind._core.reports._history_steps import Role, SagaActivity
@@ -177,6 +178,7 @@ class _Oracle:
         if mode == "lossless":
             ended = [get_key(item) for item in scanned if item.role is Role.FORWARD and item.has_succeeded]
             self.database.execute(_REPORT_RUNNING_ATTEMPTS, [ended])
+            await self.ledger.report_attempts(_list_refused_attempts(self.namespace_id, scanned, moment))
         handed_over: set[str] = set()
         if mode == "killed":
             self.ledger.calls_left = numbers.randint(1, len(scanned) + 1)
@@ -289,6 +291,19 @@ class _Oracle:
                 f"  {start} to {end} {item.saga[-6:]} {item.name} {item.scheduled.activity_id} "
                 f"{item.params.get('verb', '')} x{item.attempts} {item.ending} {failure:.60} {item.result!s:.160}"
             )
+
+
+def _list_refused_attempts(
+    namespace_id: str, activities: Sequence[SagaActivity], moment: Moment
+) -> list[ActivityAttempt]:
+    """Return the attempts that the ledger has refused, and that a worker still remembers. No journal has them."""
+    oldest = moment.at - timedelta(seconds=TIMINGS.attempt_memory_seconds)
+    return [
+        ActivityAttempt(f"{namespace_id}/{item.saga}", get_key(item), item.scheduled_at, item.attempts)
+        for item in activities
+        if item.role is Role.FORWARD and item.scheduled_at and item.last_active > oldest
+        if item.failure and item.failure.application_failure_info.type == "RefusedByLedger"
+    ]
 
 
 def _find_assumed_calls(timeline: Timeline, activities: Sequence[SagaActivity], found: View) -> set[str]:
