@@ -9,7 +9,7 @@ import pytest
 from tests.docs.pages import ROOT, find_blocks, replace_text, run_pytest, run_python, text, write_files
 from tests.docs.test_links import prose
 from tests.docs.test_quick_start_page import is_shown, read_transcript
-from tests.install.environments import run_command
+from tests.install.environments import CLEAN_ENVIRONMENT, run_command
 from tests.support.forked import kill_on_exit, start
 
 PATH = re.findall(r"\((\S+\.md)\)", text("docs/index.md").split("\n## ")[1])
@@ -55,7 +55,9 @@ def test_path_teaches_one_declaration_one_commit_and_one_kind_of_decline() -> No
 
 @pytest.mark.release
 @pytest.mark.timeout(900)
-def test_programs_of_the_path_and_the_readme_pass_strict_mypy(tmp_path: Path) -> None:
+def test_programs_of_the_path_and_the_readme_pass_strict_mypy(
+    tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
     """A copy with a planted mistake shows that the run can fail. `test_init.py` checks the quick start's project."""
     for page in ("README.md", *(f"docs/{name}" for name in PATH)):
         for earlier in {name for name, _ in find_blocks(page, "file") if (tmp_path / name).exists()}:
@@ -66,7 +68,12 @@ def test_programs_of_the_path_and_the_readme_pass_strict_mypy(tmp_path: Path) ->
                 (tmp_path / Path(path).name.removesuffix(".txt")).write_text(text(path))
     (tmp_path / "planted.py").write_text((tmp_path / "sell.py").read_text())
     replace_text(tmp_path / "planted.py", "assert report", "pass")
-    output = run_command(sys.executable, "-m", "mypy", "--strict", ".", cwd=tmp_path, exit_code=1)
+    example = tmp_path_factory.mktemp("example")  # the README quotes files that import these two packages
+    for package in ("activities", "workflows"):
+        (example / package).symlink_to(ROOT / package)
+    command = (sys.executable, "-m", "mypy", "--strict", "--follow-imports=silent", ".")
+    environment = {**CLEAN_ENVIRONMENT, "MYPYPATH": str(example)}
+    output = run_command(*command, cwd=tmp_path, env=environment, exit_code=1)
     assert set(re.findall(r"(?m)^(\S+?):\d+: error", output)) == {"planted.py"}, output
 
 
