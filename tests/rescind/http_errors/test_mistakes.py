@@ -188,6 +188,6 @@ async def test_running_out_of_inputs_fails_no_run(checked_client, caplog):
     orders = [uuid.uuid4().hex for _ in range(4)]  # the baseline takes two, and the permanent failure one
     report = await check_with_orders(checked_client, "correct", orders)
     assert str(report.require()).endswith("1 passed, 3 left out")
-    assert any(
-        record.levelno == logging.ERROR and record.exc_info[0] is IndexError for record in caplog.records
-    )
+    # The namespace is shared, so the reconciliation of an earlier check may log its alert here too.
+    logged = [record for record in caplog.records if record.name == "rescind.testing.saga._http._plan"]
+    assert {(record.levelno, record.exc_info[0]) for record in logged} == {(logging.ERROR, IndexError)}
