@@ -71,9 +71,8 @@ def test_programs_of_the_path_and_the_readme_pass_strict_mypy(
     example = tmp_path_factory.mktemp("example")  # the README quotes files that import these two packages
     for package in ("activities", "workflows"):
         (example / package).symlink_to(ROOT / package)
-    command = (sys.executable, "-m", "mypy", "--strict", "--follow-imports=silent", ".")
-    environment = {**CLEAN_ENVIRONMENT, "MYPYPATH": str(example)}
-    output = run_command(*command, cwd=tmp_path, env=environment, exit_code=1)
+    env = {**CLEAN_ENVIRONMENT, "MYPYPATH": str(example)}
+    output = run_command(sys.executable, "-m", "mypy", "--strict", ".", cwd=tmp_path, env=env, exit_code=1)
     assert set(re.findall(r"(?m)^(\S+?):\d+: error", output)) == {"planted.py"}, output
 
 
