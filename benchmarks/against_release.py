@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 import psycopg
 from psycopg import sql
 
-LAST_RELEASE = "c0a8828a"
+LAST_RELEASE = "277635fe"
 CHECKOUT = Path(__file__).resolve().parents[1]
 
 
