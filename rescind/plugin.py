@@ -1,1 +1,0 @@
-"""An import path of earlier releases, without names. Import `RescindPlugin` from `rescind`."""

@@ -1,8 +1,0 @@
-from datetime import timedelta
-
-from temporalio.openai_agents import ModelActivityParameters
-
-from model_limits import MODEL_OPTIONS
-
-# Without heartbeats, the request of a crashed worker would wait for its whole timeout.
-MODEL_PARAMS = ModelActivityParameters(**MODEL_OPTIONS, heartbeat_timeout=timedelta(seconds=30))
