@@ -13,6 +13,7 @@ from typing import Any, NoReturn
 import typer
 
 from rescind._core.encryption._keys import explain_encryption_error
+from rescind._core.ledger._errors import LedgerNotInstalled
 from rescind._core.protocol._formatting import escape_control_characters
 from rescind._operator._errors import ExitCode, Stopped
 
@@ -67,7 +68,10 @@ def _run_to_exit_code(program: typer.Typer | Coroutine[Any, Any, int]) -> int:
 
 
 def _report_unhandled_error(error: BaseException, *, is_command: bool) -> ExitCode:
-    if message := explain_encryption_error(error):
+    # A command that starts local servers also installs their ledger, which the installer can refuse.
+    is_refusal = is_command and isinstance(error, LedgerNotInstalled)
+    message = str(error) if is_refusal else explain_encryption_error(error)
+    if message:
         typer.echo(escape_control_characters(message), err=True)
         return ExitCode.UNREACHABLE
     if isinstance(cause := error.__cause__, ImportError) and cause.name == "RescindPlugin":

@@ -183,7 +183,7 @@ class RestoreCalls(LedgerConnection):
             is_look: True if the caller is a sweep, which increments the count.
 
         Raises:
-            LedgerBehind: The ledger's count is lower. It rejects all attempts until `bring_in_step` is called.
+            LedgerBehind: The ledger's count is lower. It rejects all attempts until a repair has finished.
         """
         watermark = await self._call_for_object(
             SweepCounts, "compare_sweep_count", namespace_id, remembered, is_look
@@ -213,10 +213,6 @@ class RestoreCalls(LedgerConnection):
         return await self._call_for_value(
             RecordState | None, "mistrust", at.saga, at.key, list(at.seq), late, truncate_message(why)
         )
-
-    async def bring_in_step(self, namespace_id: str, who: str) -> bool:
-        """Mark a restored ledger as in sync, so that attempts can start again. Return False if it was not behind."""
-        return await self._call_for_value(int | None, "bring_in_step", namespace_id, who) is not None
 
     async def watch_timeline(
         self,

@@ -171,8 +171,8 @@ async def reconcile_restored_ledger(
 ) -> dict[str, RecordState]:
     """Restore the writes that a backup lacks from Temporal's histories, as after a failover. Safe to run repeatedly.
 
-    A ledger that is known to be behind stays blocked until `bring_in_step`. Any other is paused during the call.
-    The client needs the application's data converter.
+    A ledger that is known to be behind stays blocked until `rescind restored` has run. Any other is paused during the
+    call. The client needs the application's data converter.
 
     Returns:
         By effect key, the steps that are not restored in full. `in_doubt` and `stuck` need an operator, and `intended`

@@ -146,7 +146,7 @@ def _get_unapproved_error(unapproved: UnapprovedStep, reported: StepReport | Non
 
 
 def _get_outcome(view: SagaView, stored_report: SagaReport | None) -> Outcome:
-    """Translate the status into the coarser outcome, which JSON output and exit codes have had since 0.1.0."""
+    """Translate the status into the coarser outcome, which JSON output and exit codes show."""
     stored_outcome = stored_report.outcome if stored_report else None
     if view.status is SagaStatus.NEEDS_A_PERSON or view.has_stopped:
         return Outcome.INCOMPLETE
@@ -201,7 +201,7 @@ def _get_step_summary(effect: EffectView, reported: StepReport | None) -> str:
     """Return the summary from the stored report, unless it is a placeholder and the ledger knows the step's tool."""
     if reported is None or (effect.tool and reported.has_placeholder_summary):
         return summarize_stored_step(effect.tool, effect.request, effect.origin)
-    return format_tool_name(reported.summary)  # up to 0.4.0, a summary began with the tool's stored name
+    return format_tool_name(reported.summary)  # a stored summary may begin with the tool's stored name
 
 
 def _get_step_error(effect: EffectView, reported: StepReport | None) -> str | None:

@@ -25,7 +25,7 @@ class WorkerRoute(BaseModel, frozen=True):
         has_application_tools: Whether these include more than Rescind's built-in tools.
         has_policy: Whether the worker has an operator policy.
         unused_patterns: The patterns of that policy's rules that match none of `tools`.
-        has_workflows: Whether it runs workflows on `task_queue`. Workers of 0.3.0 do not say.
+        has_workflows: Whether it runs workflows on `task_queue`.
         deployment_version: Its version, if it uses Worker Versioning. It then also polls that version's queue.
         is_live: False if no such worker has renewed the route in the last seconds. It may be restarting.
     """

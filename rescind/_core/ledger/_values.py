@@ -163,7 +163,7 @@ def list_lock_paths(namespace_id: str, name: str) -> list[str]:
     """Return the paths of a declared lock, which covers everything below its name.
 
     They are the name's own path, its path in the directory tree, and one path for each other spelling of its values.
-    Those match the steps and locks that 0.3.0 records, which have no path in the directory tree.
+    Those match the stored steps and locks that have no path in the directory tree.
     """
     spellings = (_hash_segments(namespace_id, name, segments) for segments in list_value_spellings(name))
     return [to_resource_path(namespace_id, name), _to_directory_path(namespace_id, name), *spellings]

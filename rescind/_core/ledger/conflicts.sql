@@ -611,7 +611,7 @@ declare
     is_due boolean;
 begin
     -- `detects_conflicts` has three values. True looks for both kinds of conflict, false for neither, and null only for
-    -- a shared effect. A step without a turn, from before version 5, cannot be compared.
+    -- a shared effect. A step whose turn is not recorded cannot be compared.
     if e.first_turn is null or not coalesce(e.detects_conflicts, may_share) then
         return;
     end if;

@@ -170,7 +170,7 @@ begin
     select s.id, u.path, u.last_turn, e.changed, e.fields, case when may_share then e.digest end, e.fingerprint,
         greatest(last_change(s), e.landing), e.facts ->> 'detected'
     from effect as e left join resource_use as u using (key)
-    -- The fingerprint is unknown if a lookup found the effect or an older worker applied it.
+    -- The fingerprint is unknown if a lookup found the effect or its turn is not recorded.
     cross join lateral (select e.fingerprint is not null or e.unproven <> '{}' or e.first_turn is null) as call (may_share)
     where e.saga = s.id and may_be_applied(e) and (u.path is not null or may_share);
     delete from journal where saga = s.id;

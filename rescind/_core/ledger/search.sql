@@ -10,7 +10,7 @@ begin
         or exists (select from gate where key = undo_approval_key(s.id) and saga = s.id and state = 'waiting');
 end $$;
 
--- A saga of an earlier release has no labels, but since version 5 its steps name their workflow.
+-- If a saga's labels are not recorded, the origins of its steps may still name their workflow.
 create or replace function workflow_type_of(s saga) returns text language plpgsql stable as $$
 begin
     return coalesce(s.labels ->> 'workflow_type', (
@@ -26,7 +26,7 @@ begin
         concat_ws('~', substr(workflow_of(s.id), strpos(s.id, '/') + 1), key_of(s.id)), 'utf8')), 'hex'), 16)]);
 end $$;
 
--- The tools of the steps that asked for approval, which have no effect yet. Earlier releases name them only in `shown`.
+-- The tools of the steps that asked for approval, which have no effect yet. Some requests name theirs only in `shown`.
 create or replace function asked_tools(saga_id text) returns text[] language plpgsql stable as $$
 begin
     return array_remove(array(

@@ -206,7 +206,7 @@ begin
         become.error := case was.state when 'applied' then 'a hold stopped its undo' else was.error end;
         answer := rejection('not_fitting', 'effect', become.state) || jsonb_build_object('hold', current_hold(was));
     elsif awaits_decision(was) and not is_requested_since(saga_id, find_reopening(was)) then
-        -- This also stops the sweeper, a reset workflow and the reconciliation of an earlier release.
+        -- This also stops the sweeper, a reset workflow and a reconciliation that retries every step.
         become.state := 'stuck';
         become.error := case was.state when 'applied' then 'it was reopened, and the lookup finds its effect' else was.error end;
         answer := rejection('not_fitting', 'effect', become.state);

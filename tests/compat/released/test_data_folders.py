@@ -72,7 +72,6 @@ async def test_waiting_saga_continues_and_its_incident_is_closed(
     release: str, released: Path, tmp_path: Path
 ) -> None:
     async def is_wait_shown() -> bool:
-        """Between two attempts, the current command has only the released worker's memo to go by."""
         await session.show_waiting_saga()
         return not find_breaks(load_snapshot(f"{release}/cinema_commands.json"), session.commands)
 
@@ -86,7 +85,7 @@ async def test_waiting_saga_continues_and_its_incident_is_closed(
 
     with run_servers(ROOT, "rescind dev", data):
         session = await connect_session(data)
-        async with session.run_worker(released):  # the current command needs the ledger that is now upgraded
+        async with session.run_worker():
             await until(is_wait_shown)
         session.environment["DEPLOYED"] = "1"
         async with session.run_worker(), asyncio.timeout(300):

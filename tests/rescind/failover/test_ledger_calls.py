@@ -141,14 +141,6 @@ async def test_only_a_comparison_counts_a_sweep_or_fails_on_a_ledger_that_is_beh
     ]
 
 
-@pytest.mark.parametrize(("count", "was_behind"), [(8, True), (None, False)])
-async def test_resync_names_its_author_and_says_whether_it_was_needed(count, was_behind):
-    ledger = RecordingLedger(bring_in_step={"n": count})
-
-    assert await ledger.bring_in_step("ns", "anna") is was_behind
-    assert_fields(*ledger.calls, namespace_id="ns", who="anna")
-
-
 async def test_doubt_keeps_its_deadline_and_reason():
     ledger = RecordingLedger(mistrust={"state": "in_doubt"})
 

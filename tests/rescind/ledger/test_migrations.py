@@ -14,6 +14,7 @@ import pytest
 
 from rescind._core.ledger import _install as installer
 from rescind._core.ledger._install import build_install_sql, load_sql_scripts
+from rescind._core.ledger._old_workers import OLDEST_SERVED_VERSION, PREVIOUS_RELEASE
 from rescind.ledger import EffectAddress, Ledger, install
 from tests.compat.released.compare import FOLDER, list_releases
 from tests.compat.released.samples import read_compressed
@@ -21,7 +22,7 @@ from tests.compat.released.workers import LEDGER_VERSIONS
 from tests.rescind.ledger import version_3
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.schema import describe_schema, list_differences
-from tests.rescind.ledger.steps import applied
+from tests.rescind.ledger.steps import applied, wait_until_blocked
 from tests.rescind.sagas import eventually
 
 pytestmark = pytest.mark.ci
@@ -98,6 +99,12 @@ def restore_release(dsn: str, release: str) -> None:
     run_sql(dsn, dump.replace(" TO worker;", " TO rescind_worker;") if is_separate else dump)
     if is_separate:
         run_sql(dsn, "select grant_role_access('rescind_reader', 'reader')")
+
+
+def restore_previous_release(dsn: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Restore the previous release's ledger, and let the current client stand in for that release's."""
+    monkeypatch.setattr("rescind._core.ledger._connection.VERSION", OLDEST_SERVED_VERSION)
+    restore_release(dsn, PREVIOUS_RELEASE)
 
 
 def count_backends(dsn: str, condition: str) -> int:
@@ -186,14 +193,18 @@ async def test_call_that_waits_for_an_upgrade_can_use_renamed_functions(
     dsn: str, owner_dsn: str, fresh: dict[str, str], server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The call is in the old body of `begin` when the installation commits, and continues only after that."""
-    monkeypatch.setattr("rescind._core.ledger._connection.VERSION", 5)  # the client is a worker of 0.3.0
-    restore_release(dsn, "0.3.0")
+    restore_previous_release(dsn, monkeypatch)
     scripts = load_sql_scripts() | {"pause": "select pg_advisory_xact_lock(1);"}
     run_sql(
         dsn,
         "create function public.pause() returns trigger language plpgsql as"
         " $$ begin perform pg_advisory_xact_lock(2); return new; end $$;"
-        "create trigger pause before insert on saga for each row execute function public.pause()",
+        "create trigger pause before insert on saga for each row execute function public.pause();"
+        # A retired name, which the old body needs after the trigger.
+        "create function open_saga() returns void language sql as ''; alter function open_saga owner to rescind_owner;"
+        "create function public.use_retired() returns trigger language plpgsql as"
+        " $$ begin perform rescind.open_saga(); return new; end $$;"
+        "create trigger use_retired before insert on saga for each row execute function public.use_retired()",
     )
     at = EffectAddress("n/w/run", 0, "w/run/a", (1,))
     async with Ledger(server.dsn(DATABASE, "worker"), connections=1) as ledger:
@@ -208,8 +219,23 @@ async def test_call_that_waits_for_an_upgrade_can_use_renamed_functions(
             control.execute("select pg_advisory_unlock(1)")
             await eventually(lambda: installing.done() or count_backends(dsn, "wait_event = 'PgSleep'"))
         await asyncio.gather(calling, installing)
-    run_sql(dsn, "drop function public.pause cascade")
+    run_sql(dsn, "drop function public.pause, public.use_retired cascade")
     assert list_differences(describe_schema(dsn), fresh) == []
+
+
+async def test_upgrade_during_long_read_delays_sagas_only_briefly(
+    dsn: str, server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The installer gives up its place in the lock queue, so a saga proceeds while a report still reads a table."""
+    restore_previous_release(dsn, monkeypatch)
+    async with Ledger(server.dsn(DATABASE, "worker"), connections=1) as ledger:
+        with psycopg.connect(dsn) as reader:
+            reader.execute("select count(*) from rescind.effect")
+            installing = asyncio.create_task(asyncio.to_thread(install, dsn))
+            await wait_until_blocked(reader, installing)
+            await applied(ledger, EffectAddress("n/w/run", 0, "w/run/a", (1,)))
+            assert not installing.done()
+        assert await installing == installer.VERSION
 
 
 def test_installation_on_current_ledger_locks_no_table(dsn: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -130,4 +130,5 @@ async def test_ledger_that_is_behind_pauses_one_namespace_and_names_the_remedy(
     (page,) = re.findall(r"docs/\S+\.md", str(caught.value))
     assert (ROOT / page).is_file()
     await begin_admitted_attempt(ledger, address())
-    assert await ledger.bring_in_step("older", "anna")
+    await ledger.force_repair("older", timedelta(0), "anna")
+    assert await ledger.finish_repair("older", (await ledger.watch_timeline("older")).timeline, "anna")

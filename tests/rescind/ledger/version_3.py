@@ -55,12 +55,3 @@ class OldWorker(Ledger):
         answer = await self.ask("finish", at.saga, at.key, list(at.seq), attempt, *said)
         state: str = answer["state"]
         return state
-
-    async def undoes(self, at: EffectAddress) -> str:
-        """Undo an effect."""
-        answer = await self.ask("undo_begin", at.saga, at.epoch, at.key, list(at.seq), 30.0, True)
-        assert answer["answer"] == "go", answer
-        exact = '{"grade": "exact", "detail": null}'
-        done = await self.ask("undo_finish", at.saga, at.key, answer["attempt"], "undone", exact, None)
-        state: str = done["state"]
-        return state

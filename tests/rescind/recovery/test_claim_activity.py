@@ -41,7 +41,6 @@ async def claim(stage: Stage, saga: StagedSaga, **fields: Any) -> ClaimSagaResul
         ("committed", "completed", {"steps": ("step#1", "step#3")}, "has no step step#3"),
         ("committed", "completed", WHOLE | {"epoch": 0}, "no undo of these steps has begun"),
         ("open", "running", {"epoch": 0}, "no undo of these steps has begun"),
-        ("committed", "completed", WHOLE | {"workflow_version": -1}, "an older worker"),
     ],
     ids=str,
 )

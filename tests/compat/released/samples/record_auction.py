@@ -32,6 +32,8 @@ _OPEN = {
 }
 """Each lot with its faults, by workflow ID."""
 
+HOLD_COMMAND = "hold {}held pay_consignor#1 --for 7d --note cheque --who anna"
+
 
 class AuctionSession(FileSession):
     """Runs the sagas of `auction.py`."""
@@ -66,7 +68,7 @@ class AuctionSession(FileSession):
         await wait_for_end(handles["unfinished"])
 
     async def hold_step(self, prefix: str = "") -> None:
-        await self._run_commands(prefix, "hold {}held pay_consignor#1 --for 7d --note cheque --who anna")
+        await self._run_commands(prefix, HOLD_COMMAND)
 
     async def finish_open_work(self, prefix: str = "") -> None:
         """Let each saga of `leave_open_work` go forward, except the voided and the rejected one."""

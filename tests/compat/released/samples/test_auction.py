@@ -2,16 +2,19 @@
 
 import asyncio
 import json
+import os
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
-from rescind.ledger import Ledger, install
+from rescind.ledger import Ledger
 from rescind.testing import own_temporal
 from tests.compat.released.compare import FOLDER, find_breaks, list_releases, load_snapshot
 from tests.compat.released.samples import read_compressed, read_ledger
 from tests.compat.released.samples.conftest import Restore
-from tests.compat.released.samples.record_auction import AuctionSession
+from tests.compat.released.samples.record_auction import HOLD_COMMAND, AuctionSession
 from tests.compat.released.samples.test_pantry import end_expired_hold
 from tests.rescind.ledger.postgres import Server
 from tests.support.commands import long_deadlines
@@ -38,15 +41,19 @@ async def test_waiting_and_stopped_sagas_of_a_released_worker_end_as_in_the_rele
 ) -> None:
     with own_temporal() as address:
         session = await AuctionSession.create(server, address, tmp_path)
-        async with session.run_worker(FOLDER / f"rescind-{release}.zip"):
+        archive = FOLDER / f"rescind-{release}.zip"
+        async with session.run_worker(archive):
             await session.leave_open_work("ended-")
-            # The current commands need the current ledger.
-            await asyncio.to_thread(install, session.environment["RESCIND_LEDGER_ADMIN_DSN"])
-            await session.hold_step("ended-")
+            # The current commands need the current ledger, which does not serve every released worker.
+            hold = [sys.executable, "-m", "rescind", *HOLD_COMMAND.format("ended-").split()]
+            environment = os.environ | session.environment | {"PYTHONPATH": str(archive)}
+            await asyncio.to_thread(subprocess.run, hold, env=environment, cwd=tmp_path, check=True)
         async with session.run_worker():
             await session.finish_open_work("ended-")
     logs = json.loads((FOLDER / release / "auction_logs.json").read_text())
     assert session.read_logs() == {name: log for name, log in logs.items() if name.startswith("ended-")}
-    assert find_breaks(load_snapshot(f"{release}/auction_commands.json"), session.commands) == []
+    commands = load_snapshot(f"{release}/auction_commands.json")
+    del commands[HOLD_COMMAND.format("")]
+    assert find_breaks(commands, session.commands) == []
     async with Ledger(session.environment["RESCIND_LEDGER_DSN"], connections=1) as ledger:
         assert ((await ledger.verify()).differences, await ledger.gates()) == ([], [])

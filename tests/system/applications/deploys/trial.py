@@ -3,7 +3,8 @@
 import asyncio
 import json
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
 from datetime import timedelta
 from enum import StrEnum
 from pathlib import Path
@@ -11,6 +12,7 @@ from pathlib import Path
 import pytest
 from temporalio.client import Client
 
+from rescind._core.ledger._connection import VERSION
 from rescind.ledger import install
 from tests.compat.released.workers import LEDGER_VERSIONS
 from tests.rescind.namespaces import new_namespace
@@ -190,6 +192,17 @@ async def _wait_for_alerts(deployment: Deployment) -> None:
     await asyncio.wait_for(poll(has_sent_all, 1), WAIT_SECONDS)
 
 
+@asynccontextmanager
+async def _open_ledger(deployment: Deployment, release: Path) -> AsyncGenerator[None]:
+    """Connect the operator's client to the ledger that a release's archive, or the checkout, has installed."""
+    version = LEDGER_VERSIONS.get(release.stem.removeprefix("rescind-"), VERSION)
+    async with AsyncExitStack() as stack:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr("rescind._core.ledger._connection.VERSION", version)
+            await stack.enter_async_context(deployment.ledger)
+        yield
+
+
 async def _deploy(deployment: Deployment, runs: list[Run], folder: Path, first: Path, second: Path) -> None:
     cells = [run.cell for run in runs]
     old = Version(folder / "old", first, cells)
@@ -198,10 +211,7 @@ async def _deploy(deployment: Deployment, runs: list[Run], folder: Path, first: 
     remaining = Version(folder / "remaining", first, side_by_side)
 
     await deployment.install_commands(old)
-    async with deployment.run_worker(old, "old", *_REPLACED_QUEUES):
-        with pytest.MonkeyPatch.context() as patch:  # the operator also reads the ledger that 0.7.0 installs
-            patch.setattr("rescind._core.ledger._connection.VERSION", LEDGER_VERSIONS["0.7.0"])
-            await deployment.enter_async_context(deployment.ledger)
+    async with deployment.run_worker(old, "old", *_REPLACED_QUEUES), _open_ledger(deployment, first):
         # Sweeps are cheapest while few sagas are open, and retries cost time for as long as they last.
         position = {"unfinished": -1, "interrupted": -1, "retrying": 1}
         await _for_each(sorted(runs, key=lambda run: position.get(run.cell.state, 0)), Run.begin)
@@ -209,6 +219,7 @@ async def _deploy(deployment: Deployment, runs: list[Run], folder: Path, first: 
 
     if second != first:  # an upgrade begins with the ledger
         await asyncio.to_thread(install, deployment.dsn)
+    await deployment.enter_async_context(_open_ledger(deployment, second))
     warned = await deployment.replay(new)
     for run in runs:
         run.is_warned = run.order.id in warned
