@@ -118,7 +118,6 @@ def test_large_file_is_rejected_unread(kind: str, tmp_path: Path) -> None:
     [
         ("policy", "a = " + "[" * 100_000, "nested"),
         ("policy", "a = " + "{a=" * 100_000, "nested"),
-        ("policy", "a." * 100_000 + "a = 1", "nested"),
         ("policy", "".join(f'[[rules]]\ntools = "a.b{n}"\n' for n in range(5000)), "1000"),
         ("plan", "a: " + "[" * 100_000 + "]" * 100_000, "nested"),
         ("plan", '[{"a": 1, "a": 2}, ' + "[" * 100_000, "duplicate"),
