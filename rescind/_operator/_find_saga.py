@@ -13,6 +13,11 @@ from rescind._operator._mcp_changes import build_ledger_options, list_change_wor
 from rescind._operator._purged_sagas import reject_purged_saga
 from rescind.ledger import Ledger, LedgerError, SagaView
 
+REFERENCE_HINT = (
+    "A reference matches in full, or by a word of it that contains a digit. "
+    "In an encrypted ledger, the search needs RESCIND_KEYS."
+)
+
 _MAX_SAGAS_SUGGESTED = 20
 
 

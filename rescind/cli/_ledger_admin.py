@@ -16,8 +16,8 @@ from rescind._core.ledger._discovery import use_local_dev_servers
 from rescind._core.ledger._install import build_install_sql
 from rescind._core.ledger._retention import DEFAULT_BATCH_SIZE, MAX_BATCH_SIZE
 from rescind._core.protocol._formatting import escape_control_characters
+from rescind._durations import parse_age
 from rescind._operator._errors import ExitCode, Stopped
-from rescind._operator._filters import parse_age
 from rescind.cli._ledger_retention import export_to_file, purge_and_print, verify_file
 from rescind.cli._options import CommandGroup, JsonOption, parse_option, print_json
 from rescind.ledger import Ledger, LedgerError, Verified, install

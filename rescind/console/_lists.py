@@ -13,9 +13,9 @@ from starlette.responses import RedirectResponse, Response
 from rescind._core.alerts._models import format_saga_path
 from rescind._core.ledger._search import LabeledSaga, SagaFilter, SagaSearch
 from rescind._core.protocol._status import SagaStatus
+from rescind._durations import parse_time
 from rescind._operator._errors import Stopped
-from rescind._operator._filters import REFERENCE_HINT, parse_time
-from rescind._operator._find_saga import find_saga
+from rescind._operator._find_saga import REFERENCE_HINT, find_saga
 from rescind._operator._tool_names import resolve_ledger_tool
 from rescind.console._visit import Visit
 from rescind.ledger import Ledger

@@ -1,11 +1,10 @@
 """Decides whose changes an undo since a checkpoint or time covers: those of one client."""
 
-import re
 from collections.abc import Collection, Iterable
-from contextlib import suppress
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from pathlib import Path
 
+from rescind._durations import parse_time
 from rescind.mcp._records import (
     UpstreamFolder,
     format_time_marker,
@@ -17,7 +16,6 @@ from rescind.mcp._selection import UndoRejected, UndoRequest
 from rescind.mcp._windows import assign_clients
 
 _MAX_LISTED_NAMES = 20
-_UNITS = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days"}
 
 
 class ClientIndex:
@@ -125,7 +123,11 @@ class ClientIndex:
             return named[since]
         if since in self._issued:
             return since
-        if (moment := _parse_time(since)) is None:
+        try:
+            moment = parse_time(since)
+        except ValueError:
+            moment = None
+        if moment is None:
             raise UndoRejected(
                 f"{shorten(since, 100)!r} is neither a checkpoint nor an age such as 30m or a time such as "
                 f"2026-01-31T14:00. Named checkpoints: {', '.join(list(named)[:_MAX_LISTED_NAMES]) or 'none'}"
@@ -160,13 +162,3 @@ class ClientIndex:
 def _contains(project: str, cwd: Path) -> bool:
     """Desktop programs start their servers in the root or home folder, whatever they work on."""
     return cwd == Path(project) or (cwd.is_relative_to(project) and not Path.home().is_relative_to(project))
-
-
-def _parse_time(text: str) -> datetime | None:
-    if age := re.fullmatch(r"([0-9]{1,9})([smhd])", text):
-        now = datetime.now(UTC)
-        return now - min(timedelta(**{_UNITS[age[2]]: int(age[1])}), now - datetime.fromtimestamp(0, UTC))
-    with suppress(ValueError):
-        moment = datetime.fromisoformat(text)
-        return moment if moment.tzinfo else moment.replace(tzinfo=UTC)
-    return None

@@ -50,17 +50,6 @@ _DATE_FORMS = (
 )
 """The year comes first, or the month is a name. The order of 10/01/2099 depends on the country."""
 
-_DURATION_PART = re.compile(r"([0-9]{1,9}(?:\.[0-9]{1,2})?) ?([a-z]+) ?")
-_UNITS = {
-    "ms millisecond milliseconds": Decimal("0.001"),
-    "s sec secs second seconds": Decimal(1),
-    "m min mins minute minutes": Decimal(60),
-    "h hr hrs hour hours": Decimal(3_600),
-    "d day days": Decimal(86_400),
-    "w week weeks": Decimal(604_800),
-}
-_SECONDS = {name: seconds for names, seconds in _UNITS.items() for name in names.split()}
-
 
 def is_count_or_id(name: str) -> bool:
     """Return whether a name ends in a count or an ID, as `total_nights` does.
@@ -169,16 +158,6 @@ def _respell_date(text: str) -> str:
         return date(int(match["year"]), int(month), int(match["day"])).isoformat()
     except ValueError:
         raise ValueError(f"{text} is not a valid date. Use YYYY-MM-DD, such as 2099-01-10") from None
-
-
-def respell_duration(text: str) -> JsonValue:
-    """Convert `90s`, `5 min` or `1h30m` to seconds. `5M` is left, because it may mean months."""
-    words = " ".join(text.lower().split())
-    parts = _DURATION_PART.findall(words)
-    if not parts or _DURATION_PART.sub("", words) or re.search(r"M(?![A-Za-z])", text):
-        return text
-    is_known = all(unit in _SECONDS for _, unit in parts)
-    return float(sum(Decimal(count) * _SECONDS[unit] for count, unit in parts)) if is_known else text
 
 
 def respell_list(value: JsonValue, items: Sequence[Schema]) -> JsonValue:

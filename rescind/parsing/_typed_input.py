@@ -13,6 +13,7 @@ from pydantic import BaseModel, JsonValue, ValidationError
 from pydantic_core import ErrorDetails
 
 from rescind._core.contract._models import NEW
+from rescind._durations import parse_duration
 from rescind.parsing import _spellings
 from rescind.parsing._activity_arguments import find_suspect_arguments, list_declared_errors, locate_error
 from rescind.parsing._document import Document
@@ -181,7 +182,8 @@ class TypedInput:
             elif error["type"] in ("list_type", "set_type", "frozen_set_type", "tuple_type"):
                 parent[key] = _spellings.respell_list(value, find_schemas_at(model, (*location, 0)))
             elif key in durations and isinstance(value, str) and not value.strip()[-1:].isdigit():
-                parent[key] = _spellings.respell_duration(value)
+                duration = parse_duration(value)
+                parent[key] = value if duration is None else duration.total_seconds()
             elif error["type"] in ("int_type", "int_from_float", "float_type", "bool_type"):
                 parent[key] = self._respell_scalar(model, error, path)
             elif isinstance(value, str):

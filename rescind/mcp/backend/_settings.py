@@ -1,9 +1,9 @@
 """The retention and the idle timeout of the per-user backend."""
 
 import os
-import re
 from datetime import timedelta
 
+from rescind._durations import parse_duration
 from rescind.mcp.backend._files import BackendFiles, BackendUnavailableError
 from rescind_dev.durable import write_durably
 
@@ -12,7 +12,6 @@ IDLE_TIMEOUT_VARIABLE = "RESCIND_MCP_IDLE_TIMEOUT"
 
 _DEFAULT_RETENTION = "30d"
 _DEFAULT_IDLE_TIMEOUT = "10m"
-_SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 
 
 def read_idle_timeout() -> timedelta:
@@ -37,10 +36,10 @@ def save_retention(files: BackendFiles) -> None:
 def _parse_duration(text: str, source: str) -> timedelta:
     if text.strip() == "forever":
         return timedelta.max
-    match = re.fullmatch(r"([1-9][0-9]{0,7})([smhd])", text.strip())
-    if match is None:
+    duration = parse_duration(text)
+    if not duration:
         raise BackendUnavailableError(
             f"{source} has the invalid value {text!r}. Set it to a duration such as 30d, 12h, 10m (minutes) or 90s, "
             "or to `forever`."
         )
-    return timedelta(seconds=int(match[1]) * _SECONDS_PER_UNIT[match[2]])
+    return duration
