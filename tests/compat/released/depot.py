@@ -98,16 +98,14 @@ async def run_worker(queue: str) -> None:
     plugin = RescindPlugin(
         [PACK, SHIP],
         ledger=os.environ["RESCIND_LEDGER_DSN"],
-        operations="NO_OPERATIONS" not in os.environ,
         sweeping=Sweeping(every=timedelta(days=365)),  # tests trigger each sweep
     )
     client = await Client.connect(
         os.environ["TEMPORAL_ADDRESS"], namespace=os.environ["TEMPORAL_NAMESPACE"], plugins=[plugin]
     )
-    workflows = [] if "NO_WORKFLOWS" in os.environ else [Deliver]
     # Without a cache, each workflow task can go to either release and replays what the other did.
     async with Worker(
-        client, task_queue=queue, workflows=workflows, activities=[charge, refund], max_cached_workflows=0
+        client, task_queue=queue, workflows=[Deliver], activities=[charge, refund], max_cached_workflows=0
     ):
         print(Path(sys.modules["rescind"].__file__ or "").parent, flush=True)  # noqa: T201  (signals readiness)
         await asyncio.Event().wait()

@@ -60,7 +60,6 @@ class Stay:
 async def run_worker(queue: str) -> None:
     plugin = RescindPlugin(
         ledger=os.environ["RESCIND_LEDGER_DSN"],
-        operations="NO_OPERATIONS" not in os.environ,
         sweeping=Sweeping(every=timedelta(days=365)),
         alerts=[LogChannel()],
     )

@@ -9,7 +9,8 @@ import psycopg
 import pytest
 from temporalio.client import Client
 
-from rescind.ledger import Ledger
+from rescind._core.ledger._old_workers import PREVIOUS_RELEASE
+from rescind.ledger import Ledger, LedgerNotInstalled, install
 from tests.compat.discovery import ROOT
 from tests.compat.released.compare import FOLDER
 from tests.compat.released.workers import (
@@ -106,6 +107,9 @@ async def test_pending_work_survives_an_upgrade(
         quoting = await client.start_workflow("QuoteFailure", id="quoting", task_queue=QUEUE)
         pending = [waiting, quoting, replan, reworded, partial_undo, await request_undo(client, large)]
         digests = [await wait_for_approval_request(handle) for handle in pending]
+        if release != PREVIOUS_RELEASE:
+            with pytest.raises(LedgerNotInstalled, match=r"\d of worker"):
+                await asyncio.to_thread(install, environment["RESCIND_LEDGER_ADMIN_DSN"])
     assert list_items(tmp_path) == {"first", "second", "third", "packed", "locked", "audited", *MANY_ITEMS}
 
     (tmp_path / "locked.lock").unlink()
