@@ -215,7 +215,7 @@ class Sweeper:
                 self.client, self.runtime.ledger, self.runtime.namespace_id
             )
             self.params = self.params.model_copy(update={"looks": expected})
-        if self.params.can_alert_by_kind and self.params.incidents is None:
+        if self.params.incidents is None:
             incidents = await _incidents.recall_incidents(self.client, self.alerting.pace)
             self.params = self.params.model_copy(update={"incidents": incidents})
 
@@ -477,12 +477,8 @@ class Sweeper:
         findings = self.tally.findings
         states = {_SHARED_KIND: params.asking, **(params.incidents or {})}
         alerts = dict[str, SweepAlertInput]()
-        if params.can_alert_by_kind:
-            assigned = _incidents.assign_findings(findings, states)
-        else:
-            assigned = {_SHARED_KIND: findings}
-        for kind, found in assigned.items():
-            # The incident's key is derived from this reference, also by an old worker that delivers the alert.
+        for kind, found in _incidents.assign_findings(findings, states).items():
+            # The incident's key is derived from this reference, so other words could not close an open incident.
             sweeper = f"the sweeper of the namespace {self.client.namespace}"
             if kind != _SHARED_KIND:
                 sweeper += f" ({kind})"
@@ -497,7 +493,7 @@ class Sweeper:
             "questions": [finding.text for finding in findings[:_MAX_LISTED_SAGAS]],
             "asking": states[_SHARED_KIND],
             "ask": shared_alert,
-            "incidents": incidents if params.can_alert_by_kind else None,
+            "incidents": incidents,
             "alerts": alerts,
         }
         return result.model_copy(update=update)

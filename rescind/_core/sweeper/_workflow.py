@@ -15,9 +15,8 @@ from __future__ import annotations
 
 from contextlib import suppress
 from datetime import timedelta
-from typing import Any
 
-from pydantic import Field, SerializerFunctionWrapHandler, model_serializer
+from pydantic import Field
 from temporalio import workflow
 from temporalio.api.common.v1 import Payloads
 from temporalio.client import (
@@ -48,8 +47,6 @@ from rescind._core.reports._history_steps import parse_or_none, read_run
 from rescind._core.saga._scheduling import start_internal_activity
 from rescind._core.sweeper._incidents import SweepAlertState, start_sweep_alert
 from rescind._core.worker._start_recovery import DEFAULT_GRACE
-
-_DEFAULT_NO_PROGRESS_AFTER = timedelta(minutes=5)
 
 SWEEP_WORKFLOW = "rescind.Sweep"
 
@@ -89,15 +86,7 @@ class Sweeping(FrozenModel, extra="forbid"):
     grace: timedelta = DEFAULT_GRACE
     many_gone: int = Field(default=10, ge=0)
     stalled_after: int = Field(default=5, ge=1)
-    no_progress_after: timedelta = Field(default=_DEFAULT_NO_PROGRESS_AFTER, gt=timedelta(0))
-
-    @model_serializer(mode="wrap")
-    def _omit_new_default(self, serialize: SerializerFunctionWrapHandler) -> dict[str, Any]:
-        """Keep the default settings readable for earlier releases, which reject unknown fields."""
-        fields: dict[str, Any] = serialize(self)
-        if self.no_progress_after == _DEFAULT_NO_PROGRESS_AFTER:
-            fields.pop("no_progress_after", None)
-        return fields
+    no_progress_after: timedelta = Field(default=timedelta(minutes=5), gt=timedelta(0))
 
 
 class IdleSweepRef(FrozenModel):
@@ -116,7 +105,8 @@ class SweepInput(FrozenModel):
         looks: The sweep count that Temporal recorded.
         asking: The state of the shared incident of earlier releases, from the previous sweep.
         incidents: The state of each kind's incident, or None if the previous sweep has not passed it on.
-        can_alert_by_kind: False if the workflow is of an earlier release, which sends only the shared incident's alert.
+        can_alert_by_kind: Ignored here. The workflow sets it, because the activity of the last release otherwise puts
+            every finding into the shared incident.
         quiet: The previous sweep, if it was idle and should be deleted.
         are_settings_unreadable: Whether another codec encoded the settings, so that `sweeping` is a placeholder.
         is_count_unreadable: Whether another codec encoded the previous sweep's result.

@@ -30,7 +30,7 @@ _PAUSED, _FUTURE_STATUS = WorkflowExecutionStatus.WORKFLOW_EXECUTION_STATUS_PAUS
 
 def build_input(stage: Stage, **settings: Any) -> SweepInput:
     sweeping = Sweeping(**{"grace": INSTANT, "no_progress_after": LONG} | settings)
-    return SweepInput(sweeping=sweeping, after=f"{stage.runtime.namespace_id}/{stage.prefix}")
+    return SweepInput(sweeping=sweeping, after=f"{stage.runtime.namespace_id}/{stage.prefix}", incidents={})
 
 
 async def sweep(stage: Stage, **settings: Any) -> SweepResult:
@@ -40,7 +40,7 @@ async def sweep(stage: Stage, **settings: Any) -> SweepResult:
 def summarize(result: SweepResult) -> str:
     """Name what a sweep did, and the kinds of its findings about its own namespace."""
     actions = ("running", "promoted", "closed", "undoing", "reconciling")
-    kinds = (finding.key.partition("/")[0] for finding in result.asking.open)
+    kinds = (finding.key.partition("/")[0] for state in result.incidents.values() for finding in state.open)
     return " ".join(
         [*(name for name in actions if getattr(result, name)), *filter("unattended".__ne__, kinds)]
     )
@@ -366,7 +366,8 @@ async def test_sweep_does_not_act_on_a_ledger_that_may_lack_writes(stage, monkey
 
         result = await other.call(SWEEP_ACTIVITY, build_input(other).model_copy(update={"looks": looks}))
 
-        assert (summarize(result), result.looks, result.ask.alert.number) == (finding, looks, 1)
+        [sent] = result.alerts.values()
+        assert (summarize(result), result.looks, sent.alert.number) == (finding, looks, 1)
         assert await stage.read_input(undo_id(saga.name)) is None
 
 

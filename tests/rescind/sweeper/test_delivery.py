@@ -49,7 +49,8 @@ def run_workflow(monkeypatch):
 
 @pytest.mark.parametrize("has_keys", [False, True])
 async def test_encryption_keeps_errors_out_of_the_alert_and_its_log(caplog, has_keys):
-    sent = (await sweep(SweepInput(sweeping=Sweeping(), after=""), [FINDING], has_keys=has_keys)).ask
+    params = SweepInput(sweeping=Sweeping(), after="", incidents={})
+    [sent] = (await sweep(params, [FINDING], has_keys=has_keys)).alerts.values()
     assert (sent.channels, sent.limit) == (["pager"], CONFIG.pace.alert_for)
     for text in (sent.alert.model_dump_json(), caplog.text):
         assert ("order/run" in text, "card 4242" in text) == (True, not has_keys)
@@ -101,8 +102,9 @@ async def test_each_kind_has_its_own_incident_and_all_clear(run_workflow):
     assert [*third.incidents] == ["sealed-and-gone"]
 
 
-async def test_incident_of_an_earlier_release_takes_no_new_finding_and_is_closed(run_workflow):
-    before = await sweep(SweepInput(sweeping=Sweeping(), after=""), [FINDING])
+async def test_stored_shared_incident_takes_no_new_finding_and_is_closed(run_workflow):
+    [reported] = (await run_workflow(SweepResult(), FINDING))[0].incidents.values()
+    before = SweepResult(asking=reported)
     new = sweep_error_finding("new/run", "")
     upgraded, _, _ = await run_workflow(before, FINDING, new)
     resolved, _, _ = await run_workflow(upgraded, new)
