@@ -47,7 +47,6 @@ from temporalio.service import RPCError, RPCStatusCode
 from rescind._core._timings import TIMINGS
 from rescind._core.ledger._recovery import Unfinished
 from rescind._core.protocol._keys import parse_saga_id, split_saga_id
-from rescind._core.protocol._locks import CHECK_ONCE_ACTIVITY
 from rescind._core.protocol._saga_activities import (
     CHILD_SAGA_MARKER,
     OPEN_SAGA_HEADER_PREFIX,
@@ -388,10 +387,6 @@ async def is_saga_forgotten(
             started = first.workflow_execution_started_event_attributes
             if _is_other_execution(started, parts.execution):
                 return True
-            # A worker before 0.7.0 denies a saga during its check for `once`. The check of a later retry or cron run
-            # has the same ID, but waits for this saga's undo.
-            if run and _is_same_execution(started, parts.execution) and _is_checking_once(run, parts.key):
-                return False
         if run and run.raw_description.pending_workflow_task.attempt > _MAX_TASK_ATTEMPTS_TO_QUERY:
             return None
         answer = await _query_open_saga(client, parts.workflow_id, saga)
@@ -406,24 +401,6 @@ async def is_saga_forgotten(
 def _is_other_execution(started: WorkflowExecutionStartedEventAttributes, execution: str) -> bool:
     """Return whether a run's first event proves that it is another retry or cron run than `SagaId.execution`."""
     return started.initiator in _NEW_EXECUTION_INITIATORS and started.continued_execution_run_id != execution
-
-
-def _is_same_execution(started: WorkflowExecutionStartedEventAttributes, execution: str) -> bool:
-    """Return whether a run's first event proves that it belongs to `SagaId.execution`.
-
-    This is not the negation of `_is_other_execution`: after a continue-as-new, the event may prove neither.
-    """
-    if started.continued_execution_run_id == execution:
-        return True
-    can_repeat = bool(started.cron_schedule) or started.HasField("retry_policy")
-    return not can_repeat and not execution
-
-
-def _is_checking_once(run: WorkflowExecutionDescription, key: str) -> bool:
-    return any(
-        each.activity_type.name == CHECK_ONCE_ACTIVITY.name and each.activity_id.startswith(f"{key}~")
-        for each in run.raw_description.pending_activities
-    )
 
 
 async def _query_open_saga(client: Client, workflow_id: str, saga: str) -> list[object]:

@@ -107,7 +107,7 @@ async def test_waiting_call_is_shown_as_an_activity_whatever_its_id(sagas, world
     await handle.terminate()
 
 
-@pytest.mark.parametrize("case", ["admitted", "refused", "old worker"])
+@pytest.mark.parametrize("case", ["admitted", "refused"])
 async def test_sweep_during_the_check_for_once_closes_only_a_refused_saga(
     sagas, world, look, monkeypatch, case
 ):
@@ -120,12 +120,10 @@ async def test_sweep_during_the_check_for_once_closes_only_a_refused_saga(
         return OnceResult(sagas=["earlier"]) if case == "refused" else result
 
     monkeypatch.setattr(_isolation, "_check_once", check_slowly)
-    if case == "old worker":
-        monkeypatch.setattr(_interceptor, "owns_saga", lambda _: False)
     script = catch(saga(step("a"), COMMIT, key="k", once=True)), ["log", "done"], WAIT
     handle = await start(sagas, world, *script)
     await has_row.wait()
-    is_denied = await is_saga_forgotten(sagas.client, f"{get_saga(handle)}~k")  # as an old sweeper asks
+    is_denied = await is_saga_forgotten(sagas.client, f"{get_saga(handle)}~k")
     await look()
     was_swept.set()
     await wait_for_event(handle, "log_scripted_line")
@@ -133,7 +131,7 @@ async def test_sweep_during_the_check_for_once_closes_only_a_refused_saga(
     state = (await sagas.ledger.show(f"{await sagas.saga_id(handle)}~k")).state
     expected = (SagaState.CLOSED, ["SagaRefused"]) if case == "refused" else (SagaState.COMMITTED, [])
     assert (state, await scripted.finish(handle)) == expected
-    assert is_denied == (case == "old worker")
+    assert is_denied is False
 
 
 async def test_inherited_saga_is_owned_before_the_run_method_starts(sagas, world, look, monkeypatch):
