@@ -11,7 +11,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Collection, Mapping
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import IO, Self, TypeVar
@@ -214,16 +214,14 @@ class UpstreamFolder:
     def make_id(self, session: str, *, is_checkpoint: bool = False) -> str:
         """Return an ID that sorts after all earlier ones of any upstream, even if the clock was set back."""
         now = time.time_ns() // 1_000_000
-        with ExitStack() as stack:
-            # Proxies of release 0.3.0 know only the upstream's own file.
-            clocks = [stack.enter_context((path / "clock").open("a+")) for path in (self._locks, self._path)]
-            for clock in clocks:
-                fcntl.flock(clock, fcntl.LOCK_EX)
-                clock.seek(0)
-                now = max(now, int(clock.read() or 0) + 1)
-            for clock in clocks:
-                clock.truncate(0)
-                clock.write(str(now))
+        with (self._locks / "clock").open("a+") as clock:
+            fcntl.flock(clock, fcntl.LOCK_EX)
+            clock.seek(0)
+            # An old folder may have recorded the time of its last ID only in a clock file of its own.
+            last = max(int(clock.read() or 0), int(_read_file(self._path / "clock") or 0))
+            now = max(now, last + 1)
+            clock.truncate(0)
+            clock.write(str(now))
         new_id = f"{_encode_time(now)}-{session}"
         with (self._path / "ids").open("a") as ids:
             ids.write(f"{new_id} checkpoint\n" if is_checkpoint else f"{new_id}\n")

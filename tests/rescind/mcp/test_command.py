@@ -135,14 +135,16 @@ def test_records_for_configured_servers_stay(tmp_path: Path) -> None:
     assert list_upstream_ids(tmp_path) == ["a"]
 
 
-def test_ids_increase_when_the_clock_goes_back(tmp_path: Path) -> None:
+@pytest.mark.parametrize("clock", ["locks/clock", "upstreams/a/clock"])
+def test_ids_increase_when_the_clock_goes_back(tmp_path: Path, clock: str) -> None:
     """IDs decide the order of an undo, so they increase across sessions even within one millisecond."""
     folder = create_folder(tmp_path)
-    (tmp_path / "upstreams/a/clock").write_text(str(4 * 10**12))
+    (tmp_path / clock).write_text(str(4 * 10**12))
 
     ids = [folder.make_id(session) for session in ("ffffff", "000000") * 50]
 
     assert ids == sorted(set(ids))
+    assert (tmp_path / "locks/clock").read_text() == str(4 * 10**12 + len(ids))
 
 
 @pytest.fixture
