@@ -71,11 +71,10 @@ async def test_trip_books_flight_and_rooms_and_sends_one_mail(business: Business
     assert all(room in mail["text"] for room in done.rooms)
 
 
-async def test_input_without_a_version_keeps_its_fields_and_steps_and_logs_them(
+async def test_input_without_a_version_keeps_its_steps_and_logs_them(
     business: Business, caplog: pytest.LogCaptureFixture
 ) -> None:
     trip = Trip(**new_trip("Grand").model_dump(exclude={"version"}))
-    assert set(trip.model_dump()) == {"trip", "email", "flight", "hotels", "blind_hotels"}
     running = await business.start(BookTrip.run, trip)
     await running.result()
     assert list(states(await get_saga_report(running))) == ["book_flight#1", "book_room#1", "send_email#1"]

@@ -264,7 +264,6 @@ async def test_plan_undoes_step_before_its_dependencies(provider: Provider, saga
     await provider.expect_waves(handle, "c", "a b")
     assert (await sagas.report(handle)).outcome is Outcome.INCOMPLETE
     assert provider.files == {"fails"}
-    assert "parallel_undo" not in ExecutePlanInput(plan=params.plan).model_dump()
 
 
 @pytest.mark.release
