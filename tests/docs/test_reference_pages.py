@@ -113,11 +113,11 @@ def test_report_fields_and_fixtures_exist() -> None:
 
 
 def iter_commands(group: Any, prefix: str = "") -> Iterator[tuple[str, set[str]]]:
-    """Yield each command with its flags. Hidden commands are old names."""
+    """Yield each command with its flags."""
     for name, command in group.commands.items():
         if hasattr(command, "commands"):
             yield from iter_commands(command, f"{name} ")
-        elif not command.hidden:
+        else:
             yield prefix + name, {flag for parameter in command.params for flag in parameter.opts}
 
 

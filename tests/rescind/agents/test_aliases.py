@@ -1,11 +1,10 @@
-"""The names from 0.2.0 keep working alongside their replacements."""
+"""`Limits` accepts the names of its fields as well as the longer names of its arguments."""
 
 from dataclasses import astuple, dataclass, replace
 
-import pytest
 from temporalio.converter import DataConverter
 
-from rescind.agents import AgentCalls, Limits
+from rescind.agents import Limits
 
 
 def test_limits_accept_either_name() -> None:
@@ -30,15 +29,3 @@ def test_defer_survives_copies_and_leaves_the_fields_of_a_subclass_in_place() ->
 def test_replace_with_a_new_name() -> None:
     """The new name overrides the copied field."""
     assert replace(Limits(returns=3), max_rollbacks=1) == Limits(returns=1)
-
-
-@pytest.mark.parametrize("overridden", ["heard", "call_or_error_text"])
-@pytest.mark.parametrize("called", ["heard_of_all", "call_all"])
-async def test_overriding_either_method_name(overridden: str, called: str) -> None:
-    """A subclass that filters calls is not bypassed."""
-
-    async def block(self, function, arguments):
-        return f"blocked {function}"
-
-    calls = object.__new__(type("Filtered", (AgentCalls,), {overridden: block}))
-    assert await getattr(calls, called)([("delete", {})]) == ["blocked delete"]

@@ -1,4 +1,4 @@
-"""`SetFields` compares the named fields as values of their own types, in a form that 0.3.0 reads and writes."""
+"""`SetFields` compares the named fields as values of their own types, and keeps its stored form."""
 
 import json
 import math
@@ -11,7 +11,7 @@ from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import pytest
-from pydantic import BaseModel, Field, JsonValue, PlainSerializer
+from pydantic import BaseModel, Field, PlainSerializer
 from pydantic_core import to_jsonable_python
 
 from rescind import Absent, SetFields, Unknown
@@ -46,16 +46,8 @@ class Member(BaseModel):
     score: float = math.nan
 
 
-class ReleasedSetFields(BaseModel, extra="forbid"):
-    """The model of 0.3.0."""
-
-    was: dict[str, JsonValue]
-    left: dict[str, JsonValue]
-
-
 def store(fields):
     text = json.dumps(fields.model_dump(mode="json"), allow_nan=False)
-    ReleasedSetFields.model_validate_json(text)
     return SetFields.model_validate_json(text)
 
 
