@@ -7,7 +7,7 @@ from embedded.environment import SOCKET_VARIABLE
 from embedded.state import Description
 from rescind_dev.settings import settings
 
-# The ledger is asked because earlier releases chose Docker by themselves, and recorded that nowhere else.
+# The ledger is asked because an old data folder may have used Docker without recording that anywhere else.
 _FIND_DOCKER_STEP = "select from rescind.effect where tool = 'container.deploy' and state <> 'absent' limit 1"
 
 

@@ -2,7 +2,7 @@
 
 Such a value is stored as a snapshot: its JSON data, its text, and what `undo_args` and `effect_id` made of it. These
 run while the value exists, so they can use its properties and methods, and the ledger gets no attribute that the undo
-does not need. The fields of a JSON object stay at the top level, where earlier releases read them.
+does not need. The fields of a JSON object stay at the top level, as in a result that was stored without a snapshot.
 """
 
 from __future__ import annotations

@@ -66,7 +66,7 @@ async def _print_notes(handle: WorkflowHandle[Any, AgentDone], model: str, conso
     try:
         notes: AgentNotes = await handle.query(NOTES_QUERY, result_type=AgentNotes, rpc_timeout=RPC_TIMEOUT)
     except (WorkflowQueryFailedError, WorkflowQueryRejectedError, RPCError):
-        return  # the loop never began, or its worker has stopped or is of an earlier release
+        return  # the loop never began, or its worker has stopped
     for heading, lines in (("Failed or rejected calls", notes.rejected), (f"{model} wrote", notes.prose)):
         if lines:
             listed = "".join(f"\n  - {' '.join(line.split())}" for line in lines)

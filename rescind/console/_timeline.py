@@ -112,7 +112,7 @@ def _label_attempt(error: str | None) -> str:
 
 
 def _find_author(event: str, body: dict[str, Any]) -> dict[str, Any]:
-    """Return the fields `who`, `identity` and `note`. Earlier releases stored them only in the approval."""
+    """Return the fields `who`, `identity` and `note`. An old journal entry has them only in the approval."""
     if "who" in body or event not in ("approve", "reject"):
         return body
     vote: dict[str, Any] = (

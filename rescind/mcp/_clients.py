@@ -33,7 +33,7 @@ class ClientIndex:
         self._issued = {mark: name for name, folder in self._folders.items() for mark in folder.list_ids()}
 
     def get_client(self, session: str) -> str:
-        """Return a session's client. Release 0.3.0 recorded none, so each of its sessions is a client of its own."""
+        """Return a session's client. A session for which none is recorded is a client of its own."""
         return self._clients.get(session, session)
 
     def list_checkpoints(self, clients: Collection[str], upstream: str | None = None) -> dict[str, str]:

@@ -240,7 +240,7 @@ class UpstreamFolder:
         _append_record(self._path / "sessions", session, record)
 
     def list_sessions(self) -> dict[str, SessionRecord]:
-        """Return the record of each session. Release 0.3.0 kept none."""
+        """Return the record of each session. An old folder has none."""
         return _read_records(self._path / "sessions", SessionRecord)
 
     def save_backend(self, session: str, record: BackendRecord) -> None:

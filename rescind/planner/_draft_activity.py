@@ -81,7 +81,7 @@ def validate_draft(
     respellings = [each for each in checked.warnings if each.fault is ProblemCode.WRONG_TYPE]
     kept_repeats = list_repeats(checked.warnings)
     if checked.plan and not checked.problems:
-        # A replan's pre-approved step needs no mark, which a worker of 0.8.0 would reject. A plan may be run later.
+        # A replan's pre-approved step needs no mark. A plan's does, because it may be run later without that approval.
         unapproved = (tool for tool in allowed if not (params.stand and tool.name in params.ask.pre_approved))
         pending = list_unfinished_steps(params.stand) if params.stand else ()
         marked = mark_model_steps(checked.plan, unapproved, pending)

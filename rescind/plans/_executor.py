@@ -154,7 +154,7 @@ class PlanExecutor:
         if step.timeout is not None:
             tool = tool.model_copy(update={"timeout": timedelta(seconds=step.timeout)})
         try:
-            # The `agent` command of an earlier release sets only the memo.
+            # A model's plan in an old history has only the memo, and no `by_model`.
             if step.by_model or PROPOSED_BY_MEMO in workflow.info().raw_memo:
                 result = await run_model_step(self._saga, tool, request, step.id)
             else:

@@ -1,8 +1,8 @@
 """How often a model request is retried: briefly while only a user waits, and for minutes once a step is applied.
 
 A failed request rolls the saga back, so a rate limit of one minute would otherwise cancel a flight for a fee. The
-workflow states its choice in the activity's retry policy, because workers of earlier releases reject new input fields.
-Replay does not compare that policy.
+workflow states its choice in the activity's retry policy, where `limit_retries` reads it. Replay does not compare that
+policy.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ TURN_ATTEMPTS = 5
 MAX_DELAY = timedelta(seconds=30)
 
 _LONG_ATTEMPTS = 15
-"""These also take about five minutes on a model worker of 0.8.0, which does not end them earlier."""
+"""`limit_retries` recognizes the long policy by this number, also in an activity that is already scheduled."""
 
 _LAST_ATTEMPTS = 10
 """These always wait `MAX_DELAY`, so that a short `Retry-After` does not use up the attempts before the time."""

@@ -82,7 +82,7 @@ class Step(_StrictModel):
 
     @model_serializer(mode="wrap")
     def _omit_new_default(self, serialize: SerializerFunctionWrapHandler):  # type: ignore[no-untyped-def]  # noqa: ANN202  (a type would replace the JSON Schema)
-        """Workers of earlier releases reject unknown fields, and a replan's approval is bound to its steps."""
+        """Omit a false `by_model`, because the stored digest of a replan's approval covers its steps without it."""
         return {name: value for name, value in serialize(self).items() if name != "by_model" or value}
 
     @property

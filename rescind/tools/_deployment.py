@@ -13,7 +13,7 @@ class DeploymentBeforeImage(BaseModel):
 
     Attributes:
         previous: The container ID or task definition that was running, if any.
-        at: When the state was read. None in before-images from earlier versions.
+        at: When the state was read. None if it was not recorded.
         images: The digests that image tags had resolved to, by container name. None if they are unknown.
         deployment: The ID of the ECS deployment that was running, if known.
     """

@@ -1,4 +1,4 @@
-"""Guesses what a declaration leaves unstated. The guesses date from 0.3.0. Do not add to them: add an option instead.
+"""Guesses what a declaration leaves unstated. Do not add to these guesses: add an option instead.
 
 The module has two independent parts, and a comment heads each:
 

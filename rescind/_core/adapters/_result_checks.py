@@ -208,7 +208,7 @@ class StateCheck:
     async def _read(self, call: Call[Any]) -> str:
         """Return the digest of the present state.
 
-        It is compared with digests that earlier releases stored. If `_to_canonical` or this hash changed, the undo of
+        It is compared with the digests that steps have stored. If `_to_canonical` or this hash changed, the undo of
         every such step would report a conflict.
         """
         function = self._function

@@ -84,7 +84,7 @@ FAILED_WITH_PREFIX = "it failed with "
 POSSIBLE_DUPLICATE_MESSAGE = (
     "an earlier attempt has an unknown outcome, so the step may have taken effect twice"
 )
-"""Up to 0.5.0, this text was all that a step's result or report stored of a possible duplicate."""
+"""In a stored result or report without `has_possible_duplicate`, only this text shows a possible duplicate."""
 
 KEEP_OWNER = "rescind keep"
 """The owner that the SQL function `keep` sets."""

@@ -46,7 +46,7 @@ def has_only_finite_numbers(data: JsonValue) -> bool:
 
 
 def strip_computed_fields(model_type: type[BaseModel], data: JsonValue) -> JsonValue:
-    """Remove computed fields, which earlier versions included in stored results."""
+    """Remove computed fields, which an old stored result may include."""
     computed = _find_computed_field_names(model_type)
     return _strip_keys(computed, data) if computed else data
 

@@ -1,7 +1,7 @@
 """The activities behind `Saga.undo` and a workflow's plain calls to compensations.
 
-`_saga_undo.py` and `_compensation_calls.py` start them. Those workflows may run an earlier release, so the results
-must stay readable for it. `worker/_undo.py` calls `drop_unrelated_overlap` and `add_overlap_doubt` around an undo.
+`_saga_undo.py` and `_compensation_calls.py` start them. `worker/_undo.py` calls `drop_unrelated_overlap` and
+`add_overlap_doubt` around an undo.
 
 A call *overlaps* a step if it is not the step's undo, but may undo some of its effect. Three facts describe that:
 
@@ -64,7 +64,7 @@ def create_own_undo_activities(runtime: WorkerRuntime) -> Sequence[Any]:
         found = iter_matches(runtime, params.root, params.tools, params.call)
         every = [match async for match in found if match.key.startswith(params.key_prefix)]
         exact = [match for match in every if not match.has_further_arguments]
-        # Steps to which the call adds arguments count only if none matches exactly, and never for a 0.4.0 workflow.
+        # Steps to which the call adds arguments count only if none matches exactly, and only with `is_current`.
         matches = every if params.is_current and not exact else exact
         is_partial = not exact and any(match.state is not RecordState.UNDONE for match in matches)
         return specs.MatchCompensationResult(

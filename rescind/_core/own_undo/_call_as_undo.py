@@ -91,7 +91,7 @@ async def run_as_compensation(context: SagaContext, record: Record, call: Outbou
     )
     record.undoings += 1
     context.set_state(record, RecordState.UNDOING)
-    # None for a Nexus operation and for a call from before 0.5.0, which get the options of the step's undo.
+    # None for a Nexus operation and for a call without `keeps_options`, which get the options of the step's undo.
     own = call.activity if call.keeps_options else None
     name = str(spec.compensate)
     activity_id = f"{record.step}/undo"

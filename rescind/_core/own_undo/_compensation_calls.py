@@ -107,7 +107,8 @@ class OutboundCall:
         activity: The input of an activity call.
         operation_token: The token of an asynchronous Nexus operation that `send` has started.
         is_cleanup: Whether the call is made while an exception is handled, in an `except` or `finally` clause.
-        keeps_options: Whether the call's options hold if it becomes a step's undo. They did not before 0.5.0.
+        keeps_options: Whether the call's options hold if it becomes a step's undo. They do not in a history
+            whose match lacks `is_current`.
         is_partial_undo: Whether the call matches a step, but adds arguments or follows a final commit. It then runs as
             written, and `undoable_only` allows it.
         is_cancelled: Whether the caller has cancelled the call since it became a step's undo.

@@ -1,7 +1,7 @@
 """An irreversible step that calls another step's compensation, such as an agent's `refund` tool beside `charge`.
 
 The step's own row in the ledger is the record of that overlapping call. So a refund that was not approved, was declined
-or is declared absent counts for nothing, and one that an earlier release made counts like any other.
+or is declared absent counts for nothing, and no other record of the call is needed.
 
 The refund and the undo of the charge each record their attempt before they read the other's row. If they run at the
 same time, at least one of them therefore sees the other.

@@ -64,8 +64,8 @@ _COMPACT_MODELS: dict[type, tuple[str, ...]] = {
 """The models that are written without their default values, each with the fields that are written regardless.
 
 Stored payloads omit these defaults, so a default of one of these models can never change. The listed fields are always
-written, because 0.2.0 and 0.3.0 recognize a step or an undo by their presence. A step's result must not be added here,
-because the failover repair of 0.3.0 reads its fields from the JSON.
+written, because `resume/_closed_run.py` recognizes a step or an undo by their presence. A step's result must not be
+added here, because `temporal_reads/_run_events.py` recognizes a quick step by the fields in its JSON.
 """
 
 

@@ -172,7 +172,7 @@ class BeginUnwindInput(SagaRef):
     Attributes:
         expected: The steps that the workflow knows to be applied.
         unresolved: The steps that it last saw stuck or in doubt.
-        reports_waivers: Whether the workflow also reports the waivers of other steps. It is False before 0.5.0.
+        reports_waivers: Whether the workflow also reports the waivers of other steps. An old input lacks it.
         reason: Why the saga is undone.
         notice: What operators are to be told, if anything.
         was_reset: Whether the run was reset. The result then has the `discarded_calls` without an undo that only the

@@ -41,7 +41,7 @@ _MAX_SEGMENTS = 32
 """Each segment of each name briefly takes an entry in PostgreSQL's shared lock table."""
 
 _MAX_UNPATCHED_SEGMENTS = 16
-"""The deepest name that 0.3.0 accepted. A workflow checks a patch for a deeper one, so a change would break replay."""
+"""A workflow checks a patch for a name that is deeper than this, so a change would break replay."""
 
 _MAX_SPELLING_SEGMENTS = 16
 """`list_value_spellings` assumes that no `acts_on` template has more segments than this."""
@@ -106,7 +106,7 @@ def normalize_resource_names(
 
     Args:
         names: The names as the author wrote them.
-        accepts_any_path: Called for a name that 0.3.0 rejected, because it is deep or has an empty segment.
+        accepts_any_path: Called for a name that is deep or has an empty segment, which an old history has rejected.
 
     Raises:
         TypeError: `names` is a single string, or a name has another type.
@@ -196,7 +196,7 @@ def list_directory_levels(name: str) -> list[str]:
 def list_value_spellings(name: str) -> list[list[str]]:
     """Return the segments of the other resources that a declared lock's name can stand for.
 
-    These spellings match the steps and locks that 0.3.0 records, which lack the path of `list_directory_levels`. For
+    These spellings match the steps and locks that were stored without the path of `list_directory_levels`. For
     example, the lock `files/a/b.txt` must also cover `files/a%2Fb.txt`, which `files/{path}` gives for `a/b.txt`.
 
     The name is read in three ways: with its escapes decoded, with its escapes as literal text, and as a simplified

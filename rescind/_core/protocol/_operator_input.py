@@ -48,7 +48,7 @@ OperatorNote: TypeAlias = Annotated[
 OperatorReason: TypeAlias = Annotated[
     OperatorText, AfterValidator(lambda text: truncate_text(text, _MAX_REASON_CHARS))
 ]
-"""The reason for an undo. Earlier releases accepted any length, so it is truncated rather than rejected."""
+"""The reason for an undo. A history may have one of any length, so it is truncated rather than rejected."""
 
 
 class Proof(FrozenModel, extra="forbid"):

@@ -1,7 +1,7 @@
 """The internal activities, the query and the search attribute that a saga shares with workers and recovery.
 
 Histories store these names and models, and workers of different releases exchange them. So each keeps its name, and a
-new field needs a default that means what earlier releases did.
+new field needs a default that describes the payloads that were stored without it.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ SEAL_ACTIVITY = ActivitySpec(SEAL_ACTIVITY_NAME, SealInput, FinalStepTable)
 class DeclarePivotInput(StepRef):
     """Announces a call to the saga's pivot. `digest` is that of the applied steps, as for the seal.
 
-    `resume` reads `read_only_calls` from the history. Releases before 0.8.0 did not record them.
+    `resume` reads `read_only_calls` from the history. They are None if they were not recorded.
     """
 
     digest: str
@@ -79,7 +79,7 @@ DECLARE_PIVOT_ACTIVITY: ActivitySpec[DeclarePivotInput, None] = ActivitySpec(
 
 
 class AwaitDecisionInput(StepRef):
-    """The step whose decision the workflow awaits. A wait from 0.6.0 lacks `backs_off`, and keeps its poll interval."""
+    """The step whose decision the workflow awaits. A wait without `backs_off` keeps its poll interval."""
 
     backs_off: bool = False
 
@@ -101,7 +101,7 @@ OPEN_SAGA_QUERY = "__stack_trace"
 """Given the header below, the plugin answers this built-in query with a boolean.
 
 A workflow that has forgotten its saga has no query handler of Rescind's, and registering one in every workflow would
-change workflows without a saga. Workers of earlier releases return the stack trace.
+change workflows without a saga. A worker without the plugin returns the stack trace.
 """
 
 OPEN_SAGA_HEADER_PREFIX = "rescind-owns-saga:"
@@ -138,7 +138,7 @@ class MatchCompensationInput(FrozenModel):
     """Requests the steps of `tools` that `call` matches, in the sagas whose IDs begin with `root`.
 
     A child saga gets only its own steps and those of its children, whose keys begin with `key_prefix`.
-    `is_current` is False if a workflow worker of 0.4.0 sent the request, which knows only exact matches.
+    A request that was scheduled without `is_current` gets only exact matches.
     """
 
     root: str
@@ -154,10 +154,10 @@ class MatchCompensationResult(FrozenModel):
     Attributes:
         matches: The steps, unless they are in `partial`.
         partial: The steps, if the call adds arguments and one of them is not undone. They have their own field because
-            a workflow worker of 0.4.0 would take an entry in `matches` for a whole undo.
+            a workflow takes an entry in `matches` for a whole undo.
         more: Whether the steps did not all fit.
-        is_current: The request's `is_current`, or False if a worker of 0.4.0 answered. If it is True, the call keeps
-            its own options.
+        is_current: The request's `is_current`, or False if the history does not record it. If it is True, the call
+            keeps its own options.
     """
 
     matches: list[MatchedStep]

@@ -29,7 +29,7 @@ the saga's application, or on the system workflow's own queue if that is unknown
 """
 
 OPERATIONS_QUEUE_V5 = "rescind-operations-v5"
-"""Takes the system workflows of sagas that need ledger version 5. Earlier releases do not poll it."""
+"""Takes the system workflows of sagas that need ledger version 5. Open workflows live on both queues."""
 
 OPERATIONS_QUEUES = (OPERATIONS_QUEUE, OPERATIONS_QUEUE_V5)
 
@@ -37,7 +37,7 @@ SYSTEM_WORKFLOW_VERSION = 5
 """The highest `min_version` of a saga that this release's system workflows can process.
 
 `choose_operations_queue` also uses this as the lowest version for `OPERATIONS_QUEUE_V5`. Before you raise it, give that
-function its own 5, or sagas of version 5 would go to a queue that earlier releases poll.
+function its own 5, or sagas of version 5 would change their queue.
 """
 
 RECONCILE_WORKFLOW = "rescind.Reconcile"

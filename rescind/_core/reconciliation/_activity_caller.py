@@ -108,7 +108,8 @@ class ActivityCaller:
         timeout = timedelta(seconds=10 + (undo.start_to_close if undo else 0))
         limit = None
         if action in (*ACTIONS_ON_ANY_STEP, Action.LOOK_UP):
-            # Workers before 0.5.0 cannot decode these actions, and would fail the activity for ever.
+            # The activity is retried without a limit, for example while the ledger is down. These actions must fail
+            # instead, so that the operator gets an answer, and a hold does not begin long after it was requested.
             limit = timeout + 2 * TIMINGS.worker_wait
         # If this queue has no workers, `run_with_fallback` uses the workflow's, where the step's lookup must not run.
         own_queue = self._queue

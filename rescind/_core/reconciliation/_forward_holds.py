@@ -20,8 +20,8 @@ HOLD_OBSTACLES = {
     "remote": "Rescind cannot stop a remote call. Hold the step once the call has failed or timed out",
     "may_not_wait": (
         "its workflow may start a fallback instead of waiting for you. That applies in a savepoint, in a child saga, "
-        "with the workflow's own approve Update, and to a call that a release before 0.7.0 began. Fix the cause, or "
-        "terminate the workflow and hold the step once the saga is unfinished"
+        "with the workflow's own approve Update, and to a call whose record does not say that its workflow waits. Fix "
+        "the cause, or terminate the workflow and hold the step once the saga is unfinished"
     ),
 }
 """The explanation of each result of the SQL function `find_hold_obstacle`."""

@@ -35,7 +35,7 @@ SEARCH_ATTRIBUTE_NAMES = (
 )
 
 _OPTIONAL_ATTRIBUTES = {WAITS_FOR_ATTRIBUTE.name, STATE_ATTRIBUTE.name}
-"""Only logged if they cannot be registered. Reconciliations on 0.2.0 and earlier workers need the other two."""
+"""Only logged if they cannot be registered. An old reconciliation sets the other two without a check."""
 
 MAX_KEYWORD_BYTES = 255
 """Some visibility stores reject longer keyword values."""

@@ -471,7 +471,7 @@ def _list_writes(run: ClosedRun) -> list[RunCall]:
     calls = [call for call in run.calls if call.listed_name and call.is_undeclared]
     if run.read_only_calls is not None:
         return [call for call in calls if call.listed_name not in run.read_only_calls]
-    # In a run of an earlier release, only the report shows a read: it omits one that the block has made.
+    # If the reads were not recorded, only the report shows one: it omits one that the block has made.
     reported_at = max((call.task for call in run.by_step[""] if call.name in _REPORT_ACTIVITIES), default=0)
 
     def is_read(call: RunCall) -> bool:

@@ -39,9 +39,9 @@ class ApprovalRequest:
     Attributes:
         record: The step.
         current: The request as the running code has built it.
-        recorded_digest: The digest that an activity has returned. Histories before 0.8.0 have none, and the current
-            digest takes its place, as it did in those releases.
-        decided_digest: The digest of the last decision that the ledger accepted. In a history before 0.8.0, only a
+        recorded_digest: The digest that an activity has returned. If the history has none, the current digest takes
+            its place, as it did when that history was written.
+        decided_digest: The digest of the last decision that the ledger accepted. Without a `recorded_digest`, only a
             decision can show which request was approved.
     """
 
@@ -95,8 +95,8 @@ class DecisionRouter:
         self._validate_decision(decision)
         if decision.digest is not None:
             return
-        # The approval of a changed request must name its digest. The activity checks this too, but not on a worker
-        # before 0.8.0.
+        # The approval of a changed request must name its digest. The activity checks this too, but a rejection here
+        # adds nothing to the history.
         for name, (_, request, pending) in self._list_waiting(decision.step).items():
             if request.current.has_changed and pending.digest == request.current.digest:
                 raise make_invalid_decision_error(format_changed_request(name, pending.digest))
@@ -110,7 +110,7 @@ class DecisionRouter:
             return  # the handler checks the decision once the request's activity has returned
         named = self._list_waiting(decision.step)
         # A digest that the history lacks is still valid if it is that of the current request, and cannot be checked
-        # in a history before 0.8.0. The step's name alone must then identify the request.
+        # in a history without digests. The step's name alone must then identify the request.
         may_have_other_digest = any(
             request.recorded_digest is None or request.current.digest.startswith(decision.digest or "")
             for _, request, _ in named.values()
@@ -168,8 +168,8 @@ class DecisionRouter:
         if is_validated and named:
             if decision.step in named:
                 return named[decision.step]
-            # Only a history before 0.8.0 can leave several steps without a match. The activity's ID names the step, so
-            # if the oldest is the wrong one, the replay fails instead of approving it.
+            # Only a history without digests can leave several steps without a match. The activity's ID names the step,
+            # so if the oldest is the wrong one, the replay fails instead of approving it.
             return next(iter(named.values()))
         # Nothing matches, so this raises the error that lists the waiting steps.
         waiting = self._list_waiting()

@@ -131,7 +131,7 @@ async def run_when_admitted(
             is_blocked = isinstance(cause, ApplicationError) and cause.type == _locks.BLOCKED_FAILURE_TYPE
             if not is_blocked or _is_cancelled(context):
                 raise
-            # `BLOCKED_FAILURE_TYPE` describes the details. Failures of earlier releases lack the third.
+            # `BLOCKED_FAILURE_TYPE` describes the details. A failure in an old history lacks the third.
             _, names, *optional = cast("ApplicationError", cause).details
             must_take = any(optional)
             if not (Patch.STEP_WAITS.is_active() or must_take):

@@ -66,7 +66,7 @@ _MAX_CONCURRENT_RPCS = 10
 _MAX_LISTED_SAGAS = 50
 
 _SHARED_KIND = ""
-"""Stands for the incident that all kinds of finding shared up to 0.8.0. See `_incidents.py`."""
+"""Stands for the incident that all kinds of finding share in an old sweep's result. See `_incidents.py`."""
 
 _SWEEP_TIME_BUDGET = timedelta(minutes=4)
 """A sweep starts no new page after this long, because its activity times out after five minutes."""
@@ -209,7 +209,7 @@ class Sweeper:
         return self._add_alert_state(self._build_result(next_after), is_pass_complete=not next_after)
 
     async def _restore_missing_input(self) -> None:
-        """Rebuild what the previous sweep could not pass on, because of a changed codec or an old worker."""
+        """Rebuild what the previous sweep's result does not record, or what a changed codec has made unreadable."""
         if self.params.is_count_unreadable:
             expected = await derive_expected_count(
                 self.client, self.runtime.ledger, self.runtime.namespace_id

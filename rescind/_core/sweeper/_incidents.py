@@ -2,8 +2,8 @@
 
 Temporal hands a sweep's result to the next sweep, so open findings and reminder times need no other storage.
 
-Each kind of finding has its own incident, because a pager tells nobody about additions to an acknowledged one. Up to
-0.8.0 all kinds shared an incident. A finding that such a release has reported stays there until it is resolved.
+Each kind of finding has its own incident, because a pager tells nobody about additions to an acknowledged one. An old
+sweep's result has one incident that all kinds share. A finding that was reported there stays until it is resolved.
 
 A pass is one reading of all pages of sagas. It takes several sweeps if one runs out of time. A finding is resolved once
 a whole pass has not reported it.
@@ -54,7 +54,7 @@ async def start_sweep_alert(params: SweepAlertInput, kind: str = "") -> bool:
 async def recall_incidents(client: Client, pace: Pace) -> dict[str, SweepAlertState]:
     """Rebuild each kind's state from its last alert, as far as Temporal can list and the codec can decode those.
 
-    During a rolling upgrade, a sweep on an old worker drops that state, and the open incidents would get no all-clear.
+    If the previous sweep's result does not record that state, the open incidents would otherwise get no all-clear.
     """
     prefix = f"{_SWEEP_ALERT_WORKFLOW_ID}-"
     incidents = dict[str, SweepAlertState]()

@@ -2,7 +2,7 @@
 
 A schedule starts `SweepWorkflow`, which runs the activity in `_activity.py` and then starts the alerts that are due.
 Each sweep's result is the next sweep's only memory. During an upgrade, the workflow, its activity and the next sweep
-can each run on another release, so a new field of the payloads needs a default that describes the earlier releases.
+can each run on another release, so a new field of the payloads needs a default that describes those without it.
 
 The activity's function is `sweep` in `recovery/_activities.py`. Around `Sweeper.run`, it replaces unreadable settings,
 deletes the idle sweep in `SweepInput.quiet`, and sets `SweepResult.quiet`.
@@ -103,7 +103,7 @@ class SweepInput(FrozenModel):
         sweeping: The sweeper settings.
         after: The ID of the saga at which the previous sweep ran out of time.
         looks: The sweep count that Temporal recorded.
-        asking: The state of the shared incident of earlier releases, from the previous sweep.
+        asking: The state of the shared incident, from the previous sweep. See `_incidents.py`.
         incidents: The state of each kind's incident, or None if the previous sweep has not passed it on.
         can_alert_by_kind: Ignored here. The workflow sets it, because the activity of the last release otherwise puts
             every finding into the shared incident.
@@ -137,10 +137,10 @@ class SweepResult(FrozenModel):
         reconciling: IDs of the sagas for which a missing reconciliation was started.
         stalled: IDs of the sagas whose workflow task keeps failing.
         questions: The text of each finding that needs an operator.
-        asking: The state of the shared incident of earlier releases, for the next sweep.
+        asking: The state of the shared incident, for the next sweep.
         ask: That incident's alert, if one is due.
-        incidents: The state of each kind's open incident. None if an earlier release ran a part of the sweep.
-        alerts: The alerts that are due, by kind. Earlier releases' histories have none, and so replay unchanged.
+        incidents: The state of each kind's open incident. If it is None, the next sweep recalls it.
+        alerts: The alerts that are due, by kind. A history without this field starts none on replay.
         quiet: This sweep, if it was idle.
     """
 

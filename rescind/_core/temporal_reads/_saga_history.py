@@ -1,7 +1,7 @@
 """Reads from Temporal what a saga's workflow did that the ledger does not know, before another workflow undoes it.
 
 A call without an undo names its saga in a header. The history has no headers of a local activity or Nexus operation,
-and none from releases before 0.6.0. If a run has such calls, its workflow is asked which of them belong to the saga.
+and an old history has none at all. If a run has such calls, its workflow is asked which of them belong to the saga.
 Without an answer, every local activity since the run's first step counts.
 
 The list of undeclared calls that is rebuilt for a terminated workflow can therefore be wrong in these ways:

@@ -2,7 +2,7 @@
 
 Cancelling only asks the other service to stop. The workflow no longer awaits the call, but Temporal still records how
 it ends, for example that a webhook has completed it. Reading that in an activity leaves the workflow's commands as they
-were, so it works for every cancellation type, and for calls that an earlier release scheduled.
+were, so it works for every cancellation type, and for the calls of any history.
 """
 
 from __future__ import annotations

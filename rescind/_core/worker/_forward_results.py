@@ -144,7 +144,7 @@ async def _has_recorded_change(state: ForwardState) -> bool:
 async def note_possible_duplicate(state: ForwardState, result: StepResult) -> StepResult:
     """Mark the result if the ledger says that the step may have taken effect twice.
 
-    The message is also put in `why`, where workflows of earlier releases read it.
+    The message is also put in `why`, which the workflow keeps as the step's `error`.
     """
     if not await retry_ledger_call(fetch_possible_duplicate, state.runtime.ledger, state.address):
         return result

@@ -1,7 +1,5 @@
 """The activities with which a workflow announces its pivot, and waits for a decision about a step past it.
 
-The pivot is announced by an activity of its own, because an older worker would ignore a flag in the step's input.
-
 A workflow waits for an operator's decision in an activity that keeps retrying, and a worker completes that activity
 after the decision. A loop with a timer would add history events at every poll. A payout run with hundreds of waiting
 sellers would then reach Temporal's history limit within days.
@@ -38,7 +36,7 @@ from rescind._core.worker._time_skipping import is_time_skipping
 from rescind._core.worker._wakeups import register_waiter
 
 _ASSUMED_WAIT_POLLS = 180
-"""Polling backs off to a sixtieth of a wait, so a wait from 0.6.0 reads the ledger at least every 15 seconds."""
+"""Polling slows to a sixtieth of a wait, so one without `backs_off` reads the ledger at least every 15 seconds."""
 
 
 def create_pivot_activities(runtime: WorkerRuntime) -> Sequence[Any]:

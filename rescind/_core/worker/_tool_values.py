@@ -49,7 +49,7 @@ _MAX_REPR_CHARS = 500
 
 
 LOST_VERSION = 2**31 - 1
-"""The version of a rebuilt step whose history has none. It exceeds any real one, so older workers refuse it too."""
+"""The version of a rebuilt step whose history has none. It exceeds any real one."""
 
 _encode_strict_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 

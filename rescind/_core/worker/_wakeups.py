@@ -1,9 +1,9 @@
 """Wakes the workflows that wait past a pivot when their saga changes, so that their own polls can be rare.
 
 A workflow registers in the ledger, which marks it as due in the transaction that changes the saga. So it does not
-matter who makes the change: an operator, a lookup, a late attempt, or a worker of an earlier release. Any worker then
-signals the reconciliation, or completes the activity in which the application's workflow waits. A signal to that
-workflow would reach its own dynamic handler, and a reset would deliver it again.
+matter who makes the change: an operator, a lookup or a late attempt. Any worker then signals the reconciliation, or
+completes the activity in which the application's workflow waits. A signal to that workflow would reach its own dynamic
+handler, and a reset would deliver it again.
 """
 
 import asyncio
@@ -29,8 +29,8 @@ async def register_waiter(
 ) -> float:
     """Have a workflow woken by the next change, and return the seconds after which it should look by itself.
 
-    That poll covers a registration that the ledger has lost, and a fleet that has gone back to an earlier release.
-    Its delay is at least `first_poll`, and grows with the time for which the saga has not changed.
+    That poll covers a registration that the ledger has lost. Its delay is at least `first_poll`, and grows with
+    the time for which the saga has not changed.
     """
     unchanged_for = await WaitingSagas(runtime.ledger).register(waiter, settle_seconds)
     return max(first_poll, min(4 * unchanged_for, TIMINGS.max_waiting_poll_seconds))

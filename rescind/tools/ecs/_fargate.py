@@ -30,7 +30,7 @@ class ServiceBeforeImage(DeploymentBeforeImage):
     """The state of an ECS service before a deployment.
 
     Attributes:
-        defaults: None unless the call creates a Fargate service, and in before-images from earlier versions.
+        defaults: None unless the call creates a Fargate service, or if they were not recorded.
     """
 
     defaults: FargateDefaults | None = None

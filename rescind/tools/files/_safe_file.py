@@ -40,8 +40,8 @@ class FileSnapshot(BaseModel):
         content: The content in base64.
         changed_at: Modification time in nanoseconds since the epoch.
         key: Key of the call that wrote the file, if any.
-        group: Group ID. None in before-images from earlier versions.
-        attributes: Extended attributes in base64, including ACLs. None in before-images from earlier versions.
+        group: Group ID. None if it was not recorded.
+        attributes: Extended attributes in base64, including ACLs. None if they were not recorded.
     """
 
     model_config = ConfigDict(frozen=True)

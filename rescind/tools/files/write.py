@@ -70,7 +70,7 @@ class FileBefore(BaseModel):
 
     Attributes:
         file: The previous file, or None if it did not exist.
-        host: Identifies the machine that read it. None in before-images from earlier versions.
+        host: Identifies the machine that read it. None if it was not recorded.
     """
 
     model_config = ConfigDict(frozen=True)

@@ -233,7 +233,7 @@ def _branch_label(call: Call[CreateBranch]) -> str:
 
 
 def _list_landmark_refs(call: Call[CreateBranch]) -> list[str]:
-    """Return refs of which the step's repository is expected to keep one. Steps up to 0.3.0 recorded no system."""
+    """Return refs of which the step's repository is expected to keep one. A step may have no recorded system."""
     return ["HEAD", *_candidate_source_refs(call.request.from_ref)]
 
 

@@ -95,7 +95,7 @@ async def use_qualified_names(cursor: Cursor, like: str = _QUALIFIED_DIGEST_PREF
 
     Args:
         cursor: The cursor.
-        like: A stored digest whose format to match. Earlier versions hashed names under the session's `search_path`.
+        like: A stored digest whose format to match. One without the prefix has names under the session's `search_path`.
 
     Yields:
         The prefix for digests computed within the block.
@@ -131,7 +131,7 @@ async def read_table_definitions(
 async def hash_table_rows(cursor: Cursor, table: TableDefinition, *, whole_row: bool = True) -> str:
     """Return the row count and an order-independent hash. Fails if row security hides rows.
 
-    Without `whole_row`, a column named `t` is hashed instead of the row, as in 0.1.0 and 0.2.0.
+    Without `whole_row`, a column named `t` is hashed instead of the row, as in the markers that have no `trial`.
     """
     query = sql.SQL("SELECT concat_ws(' ', count(*), sum(hashtextextended(t::text, 0))) FROM {} AS t")
     if whole_row:

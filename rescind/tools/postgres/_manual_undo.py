@@ -153,6 +153,6 @@ def is_restored_twice(migration: Migration, trial: Trial, diff: TableDiff) -> bo
         is_overwritten = any(was and not stays for was, stays in zip(before, after, strict=True))
         if is_overwritten or (column == WHOLE_ROWS and has_new_rows and before and all(before)):
             return True
-    # Up to 0.7.0, a marker has only the checksum of a large footprint.
+    # A marker without `restored_sample` has only the checksum of a large footprint.
     overwritten = record_footprints([diff]).get(table.name, {})
     return any(overwritten.get(column) == original for column, original in originals.items())

@@ -69,7 +69,7 @@ def parse_up(up: str) -> Script:
 
 
 def parse_recorded_up(up: str) -> Script:
-    """Like `parse_up`, but accept a script that undoes itself, which releases up to 0.4.0 have run."""
+    """Like `parse_up`, but accept a script that undoes itself, which a stored step may have run."""
     if not (script := _parse_sections(up, "up")["up"]):
         raise ScriptError(1, "there is no statement to apply. Add one, or remove the step")
     return script
@@ -114,7 +114,7 @@ def parse_down(up: str, down: str) -> Script:
 
 
 def parse_without_sections(text: str) -> Script:
-    """Return all statements, as 0.1.0 and 0.2.0 ran them."""
+    """Return all statements, as they were run for a migration whose marker has no `trial`."""
     return _unwrap_transactions(list(split_statements(text, list(tokenize(text)))))
 
 

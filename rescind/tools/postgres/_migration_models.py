@@ -115,11 +115,11 @@ class Trial(FrozenModel):
         unchecked: The tables that were approved without comparison, and how many rows `down` deleted from each.
         sequences: The next values of the affected sequences after `up`.
         harmless: Differences that make the undo `equivalent`.
-        system: The identity of the database. Like the following fields, 0.3.0 does not write it and ignores it.
+        system: The identity of the database. Like the following fields, an old marker does not record it.
         applied_at: The server's time in microseconds.
         settings: The session settings that `down` ran with.
         max_rows: The limit on scanned rows that the trial had.
-        created: The OID and column number of each object that `up` created. None up to 0.7.0.
+        created: The OID and column number of each object that `up` created. None if they were not recorded.
         restored_sample: A listed part of each footprint in `restored`, if one of those is too large to list.
         manual_undo: Set once an earlier step's undo has found this migration reverted, because that undo then changes
             the objects that showed it.
@@ -149,7 +149,7 @@ class Trial(FrozenModel):
 
 
 class MigrationMarker(Migration):
-    """What is committed with a migration. Earlier releases wrote no `trial`, and reject a marker that has one."""
+    """What is committed with a migration. `_undo_old_migration.py` undoes one whose marker has no `trial`."""
 
     trial: Trial | None = None
 
@@ -159,5 +159,5 @@ class MigrationMarker(Migration):
         return {*(self.changes or ()), *(self.trial.down_objects if self.trial else ())}
 
     def to_result(self) -> Migration:
-        """Return the step's result, which every release can read."""
+        """Return the step's result, which does not include the trial."""
         return Migration(**{name: getattr(self, name) for name in Migration.model_fields})

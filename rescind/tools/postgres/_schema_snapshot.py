@@ -1,4 +1,4 @@
-"""Hashes schema objects as 0.1.0 and 0.2.0 did, to undo their migrations.
+"""Hashes schema objects in the form that a marker without a `trial` has, to undo its migration.
 
 Display names such as "the table public.orders" are stored as keys in results and matched by prefix. Do not reword them.
 """

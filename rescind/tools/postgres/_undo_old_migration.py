@@ -1,4 +1,4 @@
-"""Undoes a migration of 0.1.0 or 0.2.0, whose marker has no checksums of existing data.
+"""Undoes a migration whose marker has no `trial`, and therefore no checksums of existing data.
 
 `down` may remove only what the marker or a row's version attributes to `up`, or what running `up` again brings back.
 """
@@ -78,7 +78,7 @@ class OldMigrationUndo:
         )
 
     async def _infer_writes(self, observer: Observer) -> MigrationWrites:
-        """Infer what 0.1.0 did not record. If `up` only adds, whatever has the marker's `xmin` is new."""
+        """Infer the writes that were not recorded. If `up` only adds, whatever has the marker's `xmin` is new."""
         writes = MigrationWrites()
         shapes = [statement.shape for statement in self.up]
         if all(re.match(r"(CREATE|INSERT) (?!.*\bUPDATE\b)", shape) for shape in shapes):

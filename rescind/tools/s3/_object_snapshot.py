@@ -63,8 +63,7 @@ class ContentAndMetadata(BaseModel):
     Attributes:
         content: The bytes, or None if the size exceeds `MAX_OBJECT_BYTES`.
         headers: System metadata, keyed by `put_object` argument name.
-        grants: ACL grants, keyed by `put_object` argument name. None if they were not read, as in before-images from
-            earlier versions.
+        grants: ACL grants, keyed by `put_object` argument name. None if they were not recorded.
     """
 
     model_config = ConfigDict(frozen=True, ser_json_bytes="base64", val_json_bytes="base64")
@@ -79,7 +78,7 @@ class ContentAndMetadata(BaseModel):
     @field_validator("grants")
     @classmethod
     def _drop_unnamed_owner(cls, grants: dict[str, str] | None) -> dict[str, str] | None:
-        """Earlier versions recorded MinIO's default ACL as this grant."""
+        """An old before-image has MinIO's default ACL as this grant."""
         return {} if grants == {"GrantFullControl": 'id="None"'} else grants
 
     def to_put_arguments(self) -> dict[str, Any]:
@@ -117,7 +116,7 @@ class ObjectBeforeImage(BaseModel):
     Attributes:
         versions: Whether the bucket is versioned. If so, S3 keeps the content and it is not stored here.
         marker: The delete marker that hid older versions, if any.
-        storage_class: The storage class of the previous version. None in before-images from earlier versions.
+        storage_class: The storage class of the previous version. None if it was not recorded.
     """
 
     model_config = ConfigDict(frozen=True)

@@ -80,7 +80,7 @@ async def _find_or_create_note(
         params["credit_amount"] = credit
     if credit < snapshot.total:
         params["refund_amount"] = snapshot.total - credit
-    # Up to 0.3.0 the plain key was sent with a full refund, and Stripe rejects a key with other parameters.
+    # An earlier attempt may have sent the plain key with a full refund, and Stripe rejects it with other parameters.
     options: stripe.RequestOptions = {"idempotency_key": f"{undo_key}-credit" if credit else undo_key}
     return await send_idempotently(
         lambda: client.v1.credit_notes.create_async(params, options),

@@ -46,7 +46,7 @@ def needs_approval(reason=CHANGED_REASON, state=RecordState.ABSENT):
     [
         pytest.param(NEW, None, NEW, False, id="no deploy"),
         pytest.param(OLD, None, OLD, True, id="a deploy after the approval"),
-        pytest.param(OLD, OLD, None, True, id="the same, with the vote on an older worker"),
+        pytest.param(OLD, OLD, None, True, id="the same, with a vote whose digest is not recorded"),
         pytest.param(OLD, NEW, NEW, False, id="the new request was approved"),
         pytest.param(OLD, OLD, NEW, False, id="the ledger granted the new request without a vote"),
         pytest.param(NEW, None, OLD, True, id="a revert after the other request was approved"),

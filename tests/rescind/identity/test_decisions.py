@@ -332,7 +332,7 @@ async def test_forced_lock_release(sagas: Sagas, world: World, rescind: Any) -> 
 async def test_worker_without_the_policy(
     sagas: Sagas, world: World, stack_environment: dict[str, str], ledger_dsn: str
 ) -> None:
-    """Neither a misconfigured worker nor one of an earlier release records an unverified decision."""
+    """Neither a misconfigured worker nor a direct call to the ledger records an unverified decision."""
     plugin = RescindPlugin(TOOLS, ledger=ledger_dsn, operations=False, keys=ENCRYPTION_KEYS)
     client = await Client.connect(
         stack_environment["TEMPORAL_ADDRESS"], namespace=sagas.client.namespace, plugins=[plugin]

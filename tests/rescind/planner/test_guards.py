@@ -127,11 +127,11 @@ def test_changed_step_with_a_finished_id_is_not_just_told_to_take_another():
 def test_permanent_step_needs_approval_in_a_models_plan_but_not_in_a_file(step, approvals):
     stored = validate_draft({"steps": [step]}, Question(ask=ASK), TOOLS).plan.model_dump_json()
     assert preview(check(Plan.model_validate_json(stored), TOOLS), TOOLS)[0].approvals == approvals
-    assert ("by_model" in stored) == bool(approvals)  # workers of 0.8.0 reject the field
+    assert ("by_model" in stored) == bool(approvals)  # a stored digest covers an unmarked step without it
     assert preview(check({"steps": [step]}, TOOLS), TOOLS)[0].approvals == 0
 
 
-def test_only_a_run_that_pre_approves_a_step_drops_its_mark_for_earlier_workers():
+def test_only_a_run_that_pre_approves_a_step_drops_its_mark():
     question = Question(ask=ASK.model_copy(update={"pre_approved": ["email.send"]}))
     plan = validate_draft({"steps": [email(on_undo="leave")]}, question, TOOLS).plan
     assert "by_model" not in ExecutePlanInput(plan=plan, pre_approved=["email.send"]).model_dump_json()

@@ -1,4 +1,4 @@
-"""A payload field that was renamed keeps its stored name, which the workers of earlier releases read."""
+"""A payload field that was renamed keeps its stored name, which histories have."""
 
 import json
 

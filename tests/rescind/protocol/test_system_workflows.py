@@ -11,7 +11,7 @@ from tests.rescind.protocol.released import check_payload
 SAGA, SAGA_HASH = "order/run", "e01154762ceea89dc07418c2280a23899803edd413f37b364387c431549cf1ce"
 
 
-def test_saga_that_needs_version_5_goes_to_a_queue_that_earlier_releases_do_not_poll() -> None:
+def test_saga_that_needs_version_5_goes_to_the_second_queue() -> None:
     old, new = system.OPERATIONS_QUEUES
     assert (old, new) == ("rescind-operations", "rescind-operations-v5")
     assert [system.choose_operations_queue(version) for version in (0, 4, 5, 6)] == [old, old, new, new]

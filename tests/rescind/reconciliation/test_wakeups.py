@@ -64,7 +64,7 @@ async def test_decision_elsewhere_wakes_the_reconciliation_for_its_all_clear(des
     await desk.alerts(handle, 1)
     if end == "approve":
         await decide(handle, end, "bill#1")
-    else:  # as a worker of 0.6.0 records it, which signals nobody
+    else:  # only in the ledger, which signals nobody
         view = await desk.view(handle)
         await desk.ledger.keep(
             view.id, who=Identity(name="anna"), note="why", tools=[row.tool for row in view.effects]

@@ -52,7 +52,7 @@ async def test_declaration_change_mid_run_affects_only_later_calls(
 
 
 async def test_code_that_does_not_know_the_marker_replays(app: App) -> None:
-    """This is what a worker of an earlier release of Rescind does during a rolling upgrade."""
+    """This is what a worker without the plugin does during a rolling deploy."""
     bank = Bank()
     async with app.serve(*bank.activities):
         handle = await app.start_paused(in_saga(charge_around_a_deploy))

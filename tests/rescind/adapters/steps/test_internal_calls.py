@@ -103,7 +103,7 @@ async def test_workflow_without_saga_with_rescind_argument_gets_no_marker(app: A
 
 
 async def test_report_passed_to_activity_after_block_gets_no_marker(app: App, tickets: Tickets) -> None:
-    """A worker of 0.3.0 could not replay it during an upgrade."""
+    """The call is outside the saga, so its history stays that of a plain workflow."""
 
     async def body() -> None:
         async with Saga() as saga:
