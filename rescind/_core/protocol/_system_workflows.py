@@ -193,7 +193,7 @@ class UndoSagaInput(FrozenModel):
         proof: The requester's proof of identity. Workers with an operator policy need it unless the undo is automatic.
         request_id: Set by the undo workflow to its first run ID.
         has_parent: Set by the undo workflow if another workflow started it, rather than a client.
-        workflow_version: Set by the undo workflow for its claim activity.
+        workflow_version: Set by the undo workflow, because the claim activity of the previous release checks it.
     """
 
     saga: str
