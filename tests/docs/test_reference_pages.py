@@ -20,7 +20,7 @@ from rescind_dev import _pytest_plugin
 from tests.docs.pages import text
 
 API, CLI = text("docs/api.md"), text("docs/cli.md")
-INTERNAL = re.compile(r"Called by the plugin\.|Kept for compatibility\.")
+INTERNAL = re.compile(r"Called by the plugin\.")
 OPTION = re.compile(r"^- `(\w+)`(?: \(`([^`]+)`\))?", re.MULTILINE)
 
 
