@@ -12,11 +12,12 @@ import typer
 from psycopg.conninfo import make_conninfo
 
 from benchmarks.retention import run_saga
+from rescind._core.ledger._results import EffectAddress
 from rescind.console._app import create_app
 from rescind.console._backend import Backend
 from rescind.console._config import ConsoleConfig
 from rescind.console._rendering import build_url
-from rescind.ledger import EffectAddress, Ledger, install
+from rescind.ledger import Ledger, install
 from rescind_dev._temporary import TemporaryPostgres
 
 BASELINE = 1_000

@@ -14,7 +14,8 @@ from psycopg.conninfo import make_conninfo
 from rescind._core.encryption._config import EncryptionConfig
 from rescind._core.ledger._search import SagaFilter
 from rescind._core.ledger._values import encode_parameter
-from rescind.ledger import SagaStatus, install
+from rescind._core.protocol._status import SagaStatus
+from rescind.ledger import install
 from rescind_dev._temporary import TemporaryPostgres
 
 BASELINE = 1_000

@@ -14,8 +14,9 @@ from datetime import timedelta
 import psycopg
 
 from rescind._core.contract._models import Repeat
+from rescind._core.ledger._results import EffectAddress, Go
 from rescind.evidence._classification import AttemptOutcome
-from rescind.ledger import EffectAddress, Go, Ledger, install
+from rescind.ledger import Ledger, install
 from rescind.testing import own_database
 
 _SAMPLES_PER_QUERY = 5

@@ -18,7 +18,7 @@ from typing import Any
 import psycopg
 from mcp import Client, StdioServerParameters
 
-from rescind.mcp.backend._files import BackendFiles, Endpoints
+from rescind.mcp._backend._files import BackendFiles, Endpoints
 from rescind_dev.settings import CONFIGURED_BY
 from tests.rescind.mcp.backend.support import stop_backend
 from tests.rescind.mcp.upstreams import filesystem_server

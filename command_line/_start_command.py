@@ -21,7 +21,7 @@ from rescind._temporal_compat import get_workflow_name, get_workflow_run_method,
 from rescind.cli import Again, ExitCode, Stopped
 from rescind.cli._start import start_and_follow
 from rescind.cli._terminal import Text
-from rescind.parsing import nearest
+from rescind.parsing._suggestions import nearest
 
 _EXAMPLE_TYPES = ("ProvisionEnvironment", "FulfilOrder", "BookTrip")
 

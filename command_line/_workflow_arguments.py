@@ -30,7 +30,9 @@ from pydantic_core import to_json
 
 from rescind.cli import ExitCode, Stopped
 from rescind.cli._input import format_input_path, parse_input_file, validate_input
-from rescind.parsing import STANDARD_INPUT, Document, Unreadable, parse_document
+from rescind.parsing import Document, Unreadable
+from rescind.parsing._document import parse_document
+from rescind.parsing._input_text import STANDARD_INPUT
 from rescind.parsing._source_map import SourceMap, ValuePath
 
 

@@ -15,7 +15,8 @@ from pydantic import (
 from temporalio import workflow
 
 from rescind import WhenNew
-from rescind.parsing import nearest, validate_new_input
+from rescind.parsing._suggestions import nearest
+from rescind.parsing._validate_input import validate_new_input
 
 with workflow.unsafe.imports_passed_through():
     from activities.airline_seats import BookFlight

@@ -9,8 +9,10 @@ from pydantic import JsonValue
 
 from rescind._core.contract._sentences import FAILED_WITH_PREFIX, LAST_ATTEMPT_PREFIX, LOOKUP_FAILED_PREFIX
 from rescind._core.contract._tool_names import format_tool_name
+from rescind._core.ledger._operator_calls import OpenEffect
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._search import SagaSearch
+from rescind._core.ledger._views import SagaView
 from rescind._core.protocol._payloads import has_lookup, parse_origin
 from rescind._core.protocol._remains import get_compensation_name
 from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState
@@ -21,7 +23,7 @@ from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._mcp_changes import run_upstream_worker
 from rescind._operator._submit import send_resolution
 from rescind._operator._unresolved import is_unrepeated
-from rescind.ledger import Ledger, OpenEffect, SagaView
+from rescind.ledger import Ledger
 from rescind.reconciliation import Action
 
 _MAX_STEPS_PER_SAGA = 10_000

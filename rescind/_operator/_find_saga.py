@@ -6,12 +6,13 @@ from contextlib import asynccontextmanager
 
 from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
 from rescind._core.ledger._search import SagaSearch
+from rescind._core.ledger._views import SagaView
 from rescind._core.protocol._keys import escape_saga_key, parse_saga_id
 from rescind._core.protocol._report import SagaReport
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._mcp_changes import build_ledger_options, list_change_workflow_ids
 from rescind._operator._purged_sagas import reject_purged_saga
-from rescind.ledger import Ledger, LedgerError, SagaView
+from rescind.ledger import Ledger, LedgerError
 
 REFERENCE_HINT = (
     "A reference matches in full, or by a word of it that contains a digit. "

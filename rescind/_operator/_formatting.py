@@ -8,10 +8,10 @@ from rescind._core.ledger._recovery import StalledSaga
 from rescind._core.protocol._pivot_advice import format_past_pivot
 from rescind._core.protocol._report import Outcome, SagaReport, StepReport
 from rescind._core.protocol._states import RecordState, SagaState
+from rescind._core.protocol._status import SagaStatus
 from rescind._core.recovery._claim_activity import format_duration
 from rescind._core.recovery._preview_workflow import SagaUndoPreview, StepUndoPreview
 from rescind._operator._find_saga import get_short_name
-from rescind.ledger import SagaStatus
 
 
 def format_step_state(step: StepReport) -> str:

@@ -19,7 +19,7 @@ from rescind_dev.settings import CONFIGURED_BY
 from rescind_dev.user_directory import get_user_directory, has_backend_data
 
 if TYPE_CHECKING:
-    from rescind.mcp.backend import Backend
+    from rescind.mcp._backend import Backend
 
 _held_backends: dict[str, Backend] = {}
 """The per-user backend by its ledger DSN, once a command has started it. It runs until this process has exited."""
@@ -35,7 +35,7 @@ async def start_user_backend() -> Backend:
     """Return the per-user backend, starting it if necessary. Raise `Stopped` if it does not start."""
     if not _held_backends:
         with stop_on_mcp_error():
-            from rescind.mcp.backend import hold_user_backend  # noqa: PLC0415  (an optional layer)
+            from rescind.mcp._backend import hold_user_backend  # noqa: PLC0415  (an optional layer)
 
             backend = await hold_user_backend()
         _held_backends[backend.ledger_dsn] = backend

@@ -4,10 +4,12 @@ import re
 from dataclasses import replace
 
 from rescind._core.ledger._report import strip_namespace
+from rescind._core.ledger._retention import PurgedSaga
+from rescind._core.ledger._views import SagaView
 from rescind._core.protocol._keys import escape_saga_key, parse_saga_id
 from rescind._core.protocol._states import SagaState
 from rescind._operator._errors import ExitCode, Stopped
-from rescind.ledger import Ledger, PurgedSaga, SagaView
+from rescind.ledger import Ledger
 
 
 async def reject_purged_saga(

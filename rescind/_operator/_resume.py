@@ -25,6 +25,7 @@ from rescind._core.contract._errors import get_cause_message
 from rescind._core.contract._sentences import APPROVAL_REASON_FIELD
 from rescind._core.ledger._forward_sagas import ForwardSagas
 from rescind._core.ledger._report import strip_namespace
+from rescind._core.ledger._results import OpenGate
 from rescind._core.protocol._formatting import format_command, format_step_summary
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._report import SagaReport, StepReport
@@ -46,7 +47,7 @@ from rescind._operator._submit import (
 )
 from rescind.approvals import Verdict
 from rescind.identity import Proof, Statement
-from rescind.ledger import Ledger, LedgerError, OpenGate
+from rescind.ledger import Ledger, LedgerError
 from rescind.saga import QUERY
 
 _WORKER_TIMEOUT = timedelta(seconds=90)

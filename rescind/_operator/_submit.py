@@ -24,6 +24,8 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core.contract._errors import get_cause_message
 from rescind._core.ledger._report import strip_namespace
+from rescind._core.ledger._results import OpenGate
+from rescind._core.ledger._views import SagaView
 from rescind._core.protocol._keys import make_foreign_saga_id, parse_saga_id
 from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._system_workflows import (
@@ -46,7 +48,7 @@ from rescind._operator._connection import (
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import open_ledger
 from rescind.approvals import Verdict
-from rescind.ledger import Ledger, OpenGate, SagaView
+from rescind.ledger import Ledger
 from rescind.reconciliation import Action, Answer
 
 T = TypeVar("T")

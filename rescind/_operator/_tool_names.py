@@ -10,7 +10,7 @@ from rescind._core.protocol._remains import get_compensation_name
 from rescind._operator._cases import CaseGroup, group_cases, list_cases
 from rescind._operator._errors import ExitCode, Stopped
 from rescind.ledger import Ledger, LedgerKeyUnavailable
-from rescind.parsing import nearest
+from rescind.parsing._suggestions import nearest
 
 _SAMPLE_SIZE = 20
 

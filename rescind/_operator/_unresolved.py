@@ -4,14 +4,16 @@ from collections.abc import Mapping, Sequence
 
 from pydantic import JsonValue
 
+from rescind._core.ledger._operator_calls import OpenEffect, OpenSaga, UnresolvedReason
 from rescind._core.ledger._report import strip_namespace
+from rescind._core.ledger._views import SagaView
 from rescind._core.protocol._formatting import format_command
 from rescind._core.protocol._operator_input import ResultField, list_result_options
 from rescind._core.protocol._payloads import has_lookup, parse_origin
 from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState
 from rescind._operator._errors import ExitCode, Stopped
-from rescind.ledger import OpenEffect, OpenSaga, SagaView, UnresolvedReason
-from rescind.parsing import Unreadable, parse_document
+from rescind.parsing import Unreadable
+from rescind.parsing._document import parse_document
 from rescind.reconciliation import Action, Answer, OperatorInput
 
 _COMMANDS_BY_CAUSE: Mapping[UnresolvedReason, tuple[str, ...]] = {

@@ -18,6 +18,7 @@ from temporalio.service import RPCError
 from rescind._core.approvals._decisions import parse_approval_decision
 from rescind._core.contract._sentences import APPROVAL_REASON_FIELD
 from rescind._core.ledger._report import strip_namespace
+from rescind._core.ledger._results import OpenGate
 from rescind._core.protocol._formatting import (
     escape_control_characters,
     fits_in_summary,
@@ -57,7 +58,7 @@ from rescind.cli._signing import sign_if_required
 from rescind.cli._step_decision import require_valid_utf8
 from rescind.cli._terminal import Text
 from rescind.identity import Statement
-from rescind.ledger import Ledger, OpenGate
+from rescind.ledger import Ledger
 
 StepOption = Annotated[
     str | None, typer.Option(help="Step name from `approvals` or `unresolved`. Required if several wait.")

@@ -7,9 +7,9 @@ from pydantic import JsonValue
 
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._report import strip_namespace
+from rescind._core.ledger._views import JournalLine, SagaView
 from rescind._core.protocol._formatting import escape_control_characters
 from rescind.cli._terminal import DetailsTable
-from rescind.ledger import JournalLine, SagaView
 
 _DISPLAYED_FIELDS = (
     *("state", "tool", "request", "before", "result", "changed", "attempt", "undo_try", "restoration"),

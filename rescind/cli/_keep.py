@@ -12,6 +12,7 @@ from pydantic import ValidationError
 
 from rescind._core.contract._errors import format_validation_errors
 from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
+from rescind._core.ledger._views import SagaView
 from rescind._core.protocol._formatting import escape_control_characters
 from rescind._core.protocol._pivot_advice import format_past_pivot
 from rescind._core.protocol._states import RecordState
@@ -24,7 +25,6 @@ from rescind.cli._bulk_command import read_namespace_id
 from rescind.cli._options import HelpPanel, JsonOption, KeyOption, SagaArgument, WhoOption, get_login_name
 from rescind.cli._signing import sign_if_required
 from rescind.identity import Statement
-from rescind.ledger import SagaView
 
 
 def add_keep_command(app: typer.Typer, connect: ServerConnector, ledger: Callable[[], str | None]) -> None:

@@ -5,7 +5,7 @@ from contextlib import suppress
 from temporalio.service import RPCError
 
 from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
-from rescind._core.ledger._views import SagaExcerpt
+from rescind._core.ledger._views import SagaExcerpt, SagaView
 from rescind._core.protocol._formatting import format_command
 from rescind._core.reconciliation._payloads import advise_on_step
 from rescind._operator._connection import Server, ServerConnector, fetch_namespace_id
@@ -13,7 +13,7 @@ from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import find_saga, get_short_name, open_ledger
 from rescind._operator._formatting import format_headline
 from rescind._operator._unresolved import format_step_command, get_step_name, suggest_commands
-from rescind.ledger import Ledger, SagaView
+from rescind.ledger import Ledger
 from rescind.reconciliation import Action
 
 _MAX_STEPS = 10

@@ -9,12 +9,13 @@ import typer
 from temporalio.service import RPCError
 
 from rescind._core.ledger._report import has_committed_effects, list_workflow_sagas, strip_namespace
+from rescind._core.ledger._retention import PurgedSaga
+from rescind._core.ledger._views import SagaSummary
 from rescind._core.protocol._formatting import escape_control_characters, format_command
 from rescind._core.protocol._states import SagaState
 from rescind._operator._connection import Server, fetch_namespace_id
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import open_ledger
-from rescind.ledger import PurgedSaga, SagaSummary
 
 Again = Annotated[bool, typer.Option("--again", help="Run even if this workflow ID has already completed.")]
 """The `--again` option, for commands that start a saga."""

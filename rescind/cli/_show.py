@@ -12,9 +12,12 @@ from rich.console import Console
 from temporalio.client import WorkflowExecutionDescription, WorkflowExecutionStatus, WorkflowHandle
 from temporalio.service import RPCError, RPCStatusCode
 
+from rescind._core.ledger._operator_calls import OpenSaga
 from rescind._core.ledger._recovery import StalledSaga
 from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
+from rescind._core.ledger._results import OpenGate
 from rescind._core.ledger._search import LabeledSaga, SagaSearch
+from rescind._core.ledger._views import EffectView, SagaView
 from rescind._core.protocol._formatting import format_command, quote_text
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._report import SagaReport
@@ -47,7 +50,7 @@ from rescind.cli._watch import (
     follow_saga,
     wait_for_first_step,
 )
-from rescind.ledger import EffectView, Ledger, LedgerError, OpenGate, OpenSaga, SagaView
+from rescind.ledger import Ledger, LedgerError
 
 _MAX_OTHER_SAGAS_LISTED = 5
 _MAX_OTHER_SAGAS_IN_JSON = 1_000

@@ -13,6 +13,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError
 
 from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
+from rescind._core.ledger._views import SagaView
 from rescind._core.protocol._operator_input import returns_nothing
 from rescind._core.protocol._report import StepReport
 from rescind._core.protocol._states import RecordState
@@ -40,8 +41,8 @@ from rescind.cli._next_commands import build_missing_step_error, format_next_com
 from rescind.cli._options import print_json
 from rescind.cli._signing import sign_if_required
 from rescind.cli._terminal import Text
-from rescind.ledger import SagaView
-from rescind.parsing import Unreadable, reject_lone_surrogates
+from rescind.parsing import Unreadable
+from rescind.parsing._string_checks import reject_lone_surrogates
 from rescind.reconciliation import Action, Answer, HoldInput, OperatorInput
 
 _HOLD_POLL_SECONDS = 0.5

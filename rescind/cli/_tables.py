@@ -6,10 +6,13 @@ from rich.console import Group, RenderableType
 from rich.segment import Segment, Segments
 
 from rescind._core.contract._models import Grade
+from rescind._core.ledger._operator_calls import OpenEffect, OpenSaga
 from rescind._core.ledger._report import strip_namespace
+from rescind._core.ledger._views import SagaView
 from rescind._core.protocol._formatting import escape_control_characters, quote_text
 from rescind._core.protocol._report import Outcome, SagaReport, StepReport
 from rescind._core.protocol._states import RecordState
+from rescind._core.protocol._status import SagaStatus
 from rescind._core.protocol._system_workflows import format_undo_reason
 from rescind._core.protocol._wait_messages import is_wait_message
 from rescind._core.reconciliation._payloads import advise_on_step
@@ -24,7 +27,6 @@ from rescind._operator._formatting import (
 )
 from rescind._operator._unresolved import get_step_name
 from rescind.cli._terminal import DetailsTable, Facts, Text
-from rescind.ledger import OpenEffect, OpenSaga, SagaStatus, SagaView
 
 _RISK_STYLES = {"high": "yellow", "critical": "bold red"}
 

@@ -14,9 +14,9 @@ from rich.padding import Padding
 from rich.segment import Segment
 from rich.table import Table
 
+from rescind._core.ledger._operator_calls import OpenEffect, OpenSaga
 from rescind._core.protocol._formatting import escape_control_characters
 from rescind._operator._unresolved import suggest_commands
-from rescind.ledger import OpenEffect, OpenSaga
 
 _MIN_DETAILS_WIDTH = 40
 

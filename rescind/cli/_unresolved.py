@@ -9,6 +9,7 @@ from rich.console import Console
 
 from rescind._core.contract._errors import truncate_text
 from rescind._core.contract._tool_names import format_tool_name
+from rescind._core.ledger._operator_calls import OpenEffect, OpenSaga
 from rescind._core.ledger._recovery import StalledSaga
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._search import SagaSearch
@@ -36,7 +37,6 @@ from rescind._operator._unresolved import get_step_name
 from rescind.cli._options import print_json
 from rescind.cli._tables import render_options
 from rescind.cli._terminal import Facts, Text, render_commands
-from rescind.ledger import OpenEffect, OpenSaga
 
 _MAX_FACT_CHARS = 1_000
 _MAX_BRIEF_CHARS = 100

@@ -8,6 +8,7 @@ from pydantic import BaseModel, Field
 from starlette.responses import Response
 
 from rescind._core.ledger._recovery import StalledSaga
+from rescind._core.ledger._results import OpenGate
 from rescind._core.ledger._search import LabeledSaga, SagaSearch
 from rescind._core.protocol._formatting import format_step_summary
 from rescind._operator._cases import CaseGroup, CaseKind, OpenCase, format_totals, group_cases, list_cases
@@ -16,7 +17,7 @@ from rescind.console._forms import UnresolvedCase, describe_unresolved_steps
 from rescind.console._lists import REFRESH_SECONDS
 from rescind.console._pages import list_saga_approvals
 from rescind.console._visit import Visit
-from rescind.ledger import Ledger, LedgerKeyUnavailable, OpenGate
+from rescind.ledger import Ledger, LedgerKeyUnavailable
 
 _CASES_PER_PAGE = 50
 _MAX_STEPS_READ = 100

@@ -9,6 +9,8 @@ from pydantic import BaseModel, Field, JsonValue, model_validator
 from pydantic_core import to_json
 
 from rescind._core.ledger._locks import LockEntry
+from rescind._core.ledger._operator_calls import OpenEffect, OpenSaga
+from rescind._core.ledger._results import OpenGate
 from rescind._core.protocol._operator_input import OperatorName, OperatorNote
 from rescind._core.protocol._payloads import has_lookup, parse_origin
 from rescind._core.protocol._remains import get_compensation_name
@@ -23,7 +25,6 @@ from rescind._operator._unresolved import (
     suggest_commands,
 )
 from rescind.approvals import Verdict
-from rescind.ledger import OpenEffect, OpenGate, OpenSaga
 from rescind.reconciliation import Action
 
 _EXPLANATIONS: Mapping[Action, str] = {

@@ -11,8 +11,8 @@ from mcp import MCPError
 from temporalio.testing import ActivityEnvironment
 
 from rescind import Call, Catalogue, Result, Tool
-from rescind.contract import find_secrets, find_sensitive_names, mask_fields
-from rescind.ledger import EffectView
+from rescind._core.contract._sensitive import find_secrets, find_sensitive_names, mask_fields
+from rescind._core.ledger._views import EffectView
 from rescind.mcp._responses import (
     CallRejected,
     JsonObject,

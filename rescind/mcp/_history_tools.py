@@ -10,8 +10,9 @@ from typing import Annotated, Self, TypeVar
 from pydantic import BaseModel, Field, ValidationError, model_validator
 
 from rescind import RecordState, RescindError
+from rescind._core.protocol._status import SagaStatus
 from rescind.history import MAX_CHANGES, Change, HistoryQuery, fetch_changes
-from rescind.ledger import LedgerError, SagaStatus
+from rescind.ledger import LedgerError
 from rescind.mcp._clients import ClientIndex
 from rescind.mcp._inspector import Inspector
 from rescind.mcp._recorder import Connection, Recorder

@@ -15,6 +15,7 @@ from pydantic import ValidationError
 
 from rescind import RescindError, Tool
 from rescind.mcp import _history_tools
+from rescind.mcp._backend import ensure_private_directory
 from rescind.mcp._history_tools import HistoryTools
 from rescind.mcp._identity import HistoryOptions, identify_catalogue
 from rescind.mcp._recorder import Recorder
@@ -28,7 +29,6 @@ from rescind.mcp._upstream import Upstream, UpstreamConfig, describe_error
 from rescind.mcp._upstream_source import UpstreamOptions, UpstreamSource
 from rescind.mcp._write_guard import WriteGuard
 from rescind.mcp._writes import WriteRunner
-from rescind.mcp.backend import ensure_private_directory
 
 _LOG = logging.getLogger(__name__)
 

@@ -14,10 +14,10 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 from rescind import Tool
 from rescind.ledger import Ledger
+from rescind.mcp._backend import Backend, BackendUnavailableError, describe_startup, open_backend
 from rescind.mcp._records import format_task_queue, format_workflow_prefix
 from rescind.mcp._upstream import describe_error
 from rescind.mcp._workflows import ChangeWorkflow, InspectWorkflow, UndoWorkflow
-from rescind.mcp.backend import Backend, BackendUnavailableError, describe_startup, open_backend
 from rescind.recovery import Sweeping
 
 if TYPE_CHECKING:

@@ -18,8 +18,8 @@ from typing import IO, Self, TypeVar
 
 from pydantic import BaseModel
 
+from rescind.mcp._backend import try_lock
 from rescind.mcp._write_lock import WriteLock
-from rescind.mcp.backend import try_lock
 
 CHANGE_ID_PATTERN = r"[0-9a-z]{9}-[0-9a-z]{6}"
 """The time in milliseconds, in base 36, and the session. Checkpoints have the same form."""

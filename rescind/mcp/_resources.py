@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, TypeAlias, cast
 
-from rescind.ledger import EffectView
+from rescind._core.ledger._views import EffectView
 
 Resource: TypeAlias = tuple[str, ...]
 """The segments of a name. Those of a path on this machine start with an empty one, whichever server recorded it."""

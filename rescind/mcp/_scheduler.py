@@ -20,8 +20,11 @@ from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind import RecordState
+from rescind._core.ledger._results import EffectAddress
+from rescind._core.ledger._views import EffectView, SagaView
+from rescind._core.protocol._states import UndoOutcome
 from rescind._core.temporal_reads._workflow_status import is_workflow_open
-from rescind.ledger import AttemptOutcome, EffectAddress, EffectView, SagaView, UndoOutcome
+from rescind.evidence._classification import AttemptOutcome
 from rescind.mcp._recorder import Connection
 from rescind.mcp._records import format_workflow_prefix
 from rescind.mcp._sources import ToolSource

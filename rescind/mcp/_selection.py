@@ -3,8 +3,9 @@
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from rescind._core.ledger._views import EffectView
 from rescind.history import MAX_CHANGES, Change, HistoryQuery, fetch_changes
-from rescind.ledger import EffectView, Ledger
+from rescind.ledger import Ledger
 from rescind.mcp._records import UpstreamFolder, format_workflow_prefix, get_session
 
 FINISHED_STATES = ("undone", "no effect")

@@ -7,11 +7,12 @@ from typing import Any, Protocol
 from pydantic import ValidationError
 
 from rescind import Request, Tool
-from rescind.ledger import EffectView
+from rescind._core.ledger._views import EffectView
 from rescind.mcp._responses import CallRejected, JsonObject, ToolCall, shorten
 from rescind.mcp._workflows import ChangeInput
 from rescind.mcp.declarations import UndoPreview
-from rescind.parsing import explain_validation_error, validate_new_input
+from rescind.parsing._error_messages import explain_validation_error
+from rescind.parsing._validate_input import validate_new_input
 from rescind.plans._activity_calls import check_call_arguments
 
 _MAX_PROBLEMS = 10

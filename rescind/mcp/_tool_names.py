@@ -7,10 +7,10 @@ from collections.abc import Iterable
 from contextlib import ExitStack, suppress
 
 from rescind import RescindError
+from rescind.mcp._backend import ensure_private_directory
 from rescind.mcp._records import compute_digest
 from rescind.mcp._responses import JsonObject
 from rescind.mcp._write_lock import Roster
-from rescind.mcp.backend import ensure_private_directory
 
 _MAX_LABEL_CHARS = 20
 """Model providers allow 64 characters, of which a client may use some for the server's name."""

@@ -16,7 +16,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError
 
 from rescind import RescindError
-from rescind.contract import get_cause_message
+from rescind._core.contract._errors import get_cause_message
 from rescind.history import MAX_CHANGES, Change, UndoChangesInput, UndoStatus
 from rescind.ledger import Ledger, LedgerError
 from rescind.mcp._inspector import UNDO_TIMEOUT, Inspector

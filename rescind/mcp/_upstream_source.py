@@ -15,8 +15,8 @@ from pydantic_core import to_json
 from temporalio import activity
 
 from rescind import Call, Request, Result, Retries, Risk, Tool
+from rescind._core.ledger._views import EffectView
 from rescind.evidence import NothingHappened, Unproven
-from rescind.ledger import EffectView
 from rescind.mcp._identity import HistoryOptions, identify_upstream
 from rescind.mcp._responses import JsonObject, ToolCall, build_error, format_call
 from rescind.mcp._roots import Roots

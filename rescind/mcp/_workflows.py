@@ -9,7 +9,7 @@ from temporalio.exceptions import ApplicationError
 
 from rescind import Saga
 from rescind.history import UndoChangesInput, UndoChangesResult, undo_changes
-from rescind.parsing import validate_new_input
+from rescind.parsing._validate_input import validate_new_input
 from rescind.plans._activity_calls import check_call_arguments
 from rescind.plans._permanent_steps import run_model_step
 from rescind.saga import get_worker_catalogue

@@ -24,9 +24,11 @@ from temporalio.worker import (
     Interceptor,
 )
 
-from rescind.contract import get_activity_names
+from rescind._core.contract._tool import get_activity_names
+from rescind._core.ledger._results import EffectAddress
 from rescind.evidence import Refused
-from rescind.ledger import AttemptOutcome, EffectAddress, LedgerError
+from rescind.evidence._classification import AttemptOutcome
+from rescind.ledger import LedgerError
 from rescind.mcp._recorder import Connection
 from rescind.mcp._records import format_workflow_prefix, get_session
 from rescind.mcp._responses import JsonObject, ToolCall

@@ -10,7 +10,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, supp
 from pathlib import Path
 from typing import IO
 
-from rescind.mcp.backend import try_lock
+from rescind.mcp._backend import try_lock
 
 _LOCK_POLL_SECONDS = 0.005
 _STALE_SECONDS = 3600

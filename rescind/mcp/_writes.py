@@ -13,7 +13,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind import RescindError
-from rescind.contract import get_cause_message
+from rescind._core.contract._errors import get_cause_message
 from rescind.ledger import LedgerError
 from rescind.mcp._recorder import Connection, Recorder
 from rescind.mcp._records import UpstreamFolder, compute_digest

@@ -7,9 +7,9 @@ from collections.abc import Iterator, Mapping
 from pydantic import JsonValue
 
 from rescind._core.contract._tool import AnyTool
-from rescind.parsing import Nearest
 from rescind.parsing._activity_arguments import find_empty_arguments
 from rescind.parsing._ignored_fields import find_ignored_fields
+from rescind.parsing._suggestions import Nearest
 from rescind.plans._expressions import keep_written_values
 from rescind.plans._plan import Problem, ProblemCode, Step, ValuePath, make_problem
 

@@ -31,7 +31,9 @@ from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool, Catalogue, R
 from rescind._core.ledger._client import BeginOptions, BeginResult, FinishOptions
 from rescind._core.ledger._errors import LedgerNotInstalled, LedgerUnavailable
 from rescind._core.ledger._recovery import Claimed, Extent
+from rescind._core.ledger._results import EffectAddress, Finished, Go
 from rescind._core.ledger._values import resource_scope
+from rescind._core.ledger._views import EffectView
 from rescind._core.protocol._keys import seal_digest
 from rescind._core.protocol._payloads import FailedAttempt, ForwardInput, LateLook, StepResult, UndoInput
 from rescind._core.protocol._states import RecordState, UndoOutcome
@@ -50,13 +52,7 @@ from rescind._core.worker._tool_values import build_tool_call
 from rescind._core.worker._undo import create_undo_activity
 from rescind.evidence import Unproven
 from rescind.evidence._classification import AttemptOutcome
-from rescind.ledger import (
-    EffectAddress,
-    EffectView,
-    Finished,
-    Go,
-    LedgerError,
-)
+from rescind.ledger import LedgerError
 from rescind.testing._lookup_watch import LookupWatch
 
 T = TypeVar("T")

@@ -10,8 +10,10 @@ from pydantic import BaseModel, ConfigDict, Field, SecretStr, ValidationError
 from pydantic_core import ErrorDetails
 
 from rescind.evidence import Refused
-from rescind.parsing import Unreadable, explain_validation_error, parse_document
+from rescind.parsing import Unreadable
 from rescind.parsing._aliases import AliasFrom
+from rescind.parsing._document import parse_document
+from rescind.parsing._error_messages import explain_validation_error
 
 T = TypeVar("T")
 SettingsT = TypeVar("SettingsT", bound="ToolSettings")

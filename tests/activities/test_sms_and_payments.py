@@ -20,7 +20,7 @@ from activities.payments import (
 from activities.sms import SEND_SMS, SendSms
 from rescind import Absent, Applied, Repeat, Risk, Tool
 from rescind.evidence import REFUSED, Refused, classify_error
-from rescind.parsing import validate_new_input
+from rescind.parsing._validate_input import validate_new_input
 from tests.rescind.tools.fake_providers import FakeProviders, make_call, timeouts_for
 
 

@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
-from rescind.ledger import SagaStatus
+from rescind._core.protocol._status import SagaStatus
 
 PAGE = Path(__file__).parent.parent.parent / "docs/states.md"
 

@@ -14,7 +14,8 @@ from temporalio.client import Client, WorkflowExecutionStatus, WorkflowFailureEr
 from temporalio.exceptions import ApplicationError, CancelledError
 
 from rescind import SagaReport
-from rescind.ledger import Ledger, SagaView
+from rescind._core.ledger._views import SagaView
+from rescind.ledger import Ledger
 from tests.rescind.toy_world import World
 
 Handle = WorkflowHandle[Any, Any]

@@ -6,7 +6,7 @@ import pytest
 
 from rescind._durations import parse_age, parse_duration
 from rescind.cli._reconciliation import _parse_seconds
-from rescind.mcp.backend._settings import IDLE_TIMEOUT_VARIABLE, read_idle_timeout
+from rescind.mcp._backend._settings import IDLE_TIMEOUT_VARIABLE, read_idle_timeout
 
 
 @pytest.mark.parametrize("text", ["5400s", "90m", "1h30m", "1.5h", "1 hour 30 min", " 90 Minutes\n"])

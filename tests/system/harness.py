@@ -18,7 +18,8 @@ from temporalio.exceptions import CancelledError, TerminatedError
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind import RescindPlugin, SagaReport
-from rescind.ledger import Ledger, SagaView, install
+from rescind._core.ledger._views import SagaView
+from rescind.ledger import Ledger, install
 from tests.rescind.sagas import Handle, until
 from tests.rescind.tools.fake_providers import FakeProviders
 from tests.support.application import LEDGER_LOGIN

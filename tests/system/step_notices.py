@@ -5,10 +5,10 @@ import itertools
 
 from temporalio.client import Client
 
+from rescind._core.ledger._views import SagaView
 from rescind._core.protocol._payloads import Notice, NoticeText
 from rescind._core.protocol._system_workflows import notice_id
 from rescind._core.temporal_reads._workflow_status import describe_workflow_or_none
-from rescind.ledger import SagaView
 from rescind.reconciliation import Alert
 from tests.system.harness import STALL_SECONDS
 

@@ -12,7 +12,7 @@ from jmespath.visitor import TreeInterpreter
 from pydantic import JsonValue
 
 from rescind.mcp.declarations._functions import DeclarationFunctions
-from rescind.parsing import nearest
+from rescind.parsing._suggestions import nearest
 
 Scope: TypeAlias = Mapping[str, Any]
 Node: TypeAlias = Mapping[str, Any]

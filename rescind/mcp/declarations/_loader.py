@@ -18,7 +18,8 @@ from rescind.mcp.declarations._expressions import UncheckedFields
 from rescind.mcp.declarations._grammar import DeclarationFile, Rule
 from rescind.mcp.declarations._names import to_tool_name
 from rescind.mcp.declarations._validation import Problem, RuleChecker
-from rescind.parsing import Document, Unreadable, explain_validation_error, read_document
+from rescind.parsing import Document, Unreadable, read_document
+from rescind.parsing._error_messages import explain_validation_error
 from rescind.parsing._input_text import read_input_text
 
 _BUNDLED_DIRECTORY = Path(__file__).with_name("bundled")

@@ -12,7 +12,7 @@ from typing import Any, cast
 from pydantic import JsonValue
 
 from rescind import RecordState
-from rescind.ledger import EffectView
+from rescind._core.ledger._views import EffectView
 from rescind.mcp.declarations._actions import ActionRunner
 from rescind.mcp.declarations._comparison import (
     RESTORED_MESSAGE,

@@ -10,7 +10,7 @@ from pydantic import JsonValue
 
 from rescind.mcp.declarations._expressions import Node
 from rescind.mcp.declarations._functions import DeclarationFunctions
-from rescind.parsing import nearest
+from rescind.parsing._suggestions import nearest
 
 
 @dataclass(frozen=True)

@@ -12,8 +12,8 @@ from typing import Any
 from temporalio import activity
 
 from rescind import Absent, Applied, Call, Receipt, Repeat, Restoration, Retries, Risk, Tool, Unknown
+from rescind._core.ledger._views import EffectView
 from rescind.evidence import Refused
-from rescind.ledger import EffectView
 from rescind.mcp.declarations._actions import ActionRunner, ErrorResponse, ToolCaller
 from rescind.mcp.declarations._loader import Declaration
 from rescind.mcp.declarations._models import (

@@ -23,7 +23,7 @@ from rescind.mcp.declarations._expressions import (
 from rescind.mcp.declarations._grammar import Action, DeclarationFile, Read, Rule
 from rescind.mcp.declarations._local import LOCAL_OPERATIONS
 from rescind.mcp.declarations._shapes import ANY, STRING, Shape, build_object_shape, convert_schema
-from rescind.parsing import nearest
+from rescind.parsing._suggestions import nearest
 
 Location: TypeAlias = tuple[str | int, ...]
 Variables: TypeAlias = Mapping[str, Shape]

@@ -18,8 +18,9 @@ from rescind import Risk, Sensitive, undoable
 from rescind._core.adapters._signature import AdaptedSignature
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind.agents import undoable_tool
-from rescind.parsing import parse_document, validate_new_input
+from rescind.parsing._document import parse_document
 from rescind.parsing._typed_input import TypedInput
+from rescind.parsing._validate_input import validate_new_input
 from rescind.plans import Checked, check
 from rescind.plans._activity_calls import check_call_arguments, check_resolved_arguments
 from rescind.plans._expressions import apply_used_defaults, resolve_expressions

@@ -2,7 +2,7 @@
 
 import pytest
 
-from rescind.ledger import SagaView
+from rescind._core.ledger._views import SagaView
 from tests.rescind.approvals.conftest import People, lines
 from tests.rescind.approvals.gated_workflows import Asking, AskPeople
 from tests.rescind.sagas import Sagas

@@ -14,10 +14,11 @@ from temporalio.client import WorkflowUpdateFailedError
 
 from rescind import Retries, idempotency_key, undoable
 from rescind._core.alerts._models import format_saga_path
+from rescind._core.protocol._status import SagaStatus
 from rescind._operator._submit import _start_decision_update
 from rescind.cli._app import app as rescind
 from rescind.console._backend import Backend
-from rescind.ledger import Ledger, SagaStatus, install
+from rescind.ledger import Ledger, install
 from rescind.reconciliation import Action
 from tests.rescind.adapters.steps.app import App, call, get_outcome, retries
 from tests.rescind.alerts.pager import Pager

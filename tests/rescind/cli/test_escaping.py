@@ -9,12 +9,12 @@ import pytest
 from rich.console import Console
 
 from rescind._core.alerts._models import SweepFinding
+from rescind._core.ledger._results import OpenGate
 from rescind._core.protocol._formatting import escape_control_characters, format_command, quote_text
 from rescind._core.protocol._remains import Remains
 from rescind._operator._connection import format_web_ui_url
 from rescind.cli._approvals import format_pending_approval
 from rescind.cli._terminal import Facts
-from rescind.ledger import OpenGate
 from rescind.reconciliation import Alert, OpenLine, Severity
 
 COLOURED = "\x1b[31mError:\x1b[0m locked\r\n- other: undo failed\u202e"

@@ -11,10 +11,10 @@ import pytest
 from temporalio.common import RetryPolicy
 
 from rescind import RollbackIncomplete, Saga
+from rescind._core.protocol._status import SagaStatus
 from rescind._core.temporal_reads._workflow_status import describe_workflow
 from rescind.cli import Server
 from rescind.cli._watch import poll_progress
-from rescind.ledger import SagaStatus
 from tests.rescind.adapters.steps.app import BODIES, SECOND, RunBody, call, get_outcome, in_saga, pause
 from tests.rescind.cli.views import IBAN, RECOVERED, Case, case, hold_seat, poll_provider, views
 from tests.rescind.sagas import Handle, until

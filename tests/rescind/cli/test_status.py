@@ -10,9 +10,8 @@ from rescind import (
     get_saga_report,
 )
 from rescind._core.alerts._models import format_saga_path
-from rescind._core.protocol._status import HISTORICAL_NOTE
+from rescind._core.protocol._status import HISTORICAL_NOTE, SagaStatus
 from rescind._core.saga._saga import get_current_saga
-from rescind.ledger import SagaStatus
 from tests.rescind.adapters.steps.app import RunBody, call, get_outcome, pause
 from tests.rescind.cli.views import IBAN, OUTCOMES_AND_CODES, Case, case, hold_seat, views
 from tests.rescind.sagas import until, until_called

@@ -23,11 +23,11 @@ from rescind import (
     undoable,
 )
 from rescind._core.alerts._models import format_saga_path
-from rescind._core.protocol._status import HISTORICAL_NOTE
+from rescind._core.protocol._status import HISTORICAL_NOTE, SagaStatus
 from rescind.cli._app import app as rescind
 from rescind.console._backend import Backend
 from rescind.history import HistoryQuery, fetch_changes
-from rescind.ledger import Ledger, SagaStatus, install
+from rescind.ledger import Ledger, install
 from rescind.recovery import Sweeping
 from rescind.saga import QUERY
 from tests.rescind.adapters.steps.app import App, Body, get_outcome

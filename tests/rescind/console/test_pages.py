@@ -12,8 +12,9 @@ from psycopg.conninfo import make_conninfo
 from temporalio.client import WorkflowExecutionStatus
 from temporalio.testing import ActivityEnvironment
 
-from rescind._core.ledger._operator_calls import UnresolvedReason
+from rescind._core.ledger._operator_calls import OpenEffect, UnresolvedReason
 from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
+from rescind._core.ledger._results import EffectAddress
 from rescind._core.protocol._states import RecordState
 from rescind._core.worker._origin import build_origin
 from rescind._operator._formatting import format_headline
@@ -22,7 +23,7 @@ from rescind.console._app import create_app
 from rescind.console._backend import Backend
 from rescind.console._forms import UnresolvedCase
 from rescind.identity import OperatorPolicy
-from rescind.ledger import EffectAddress, Ledger, OpenEffect, install
+from rescind.ledger import Ledger, install
 from tests.rescind.conftest import NewWorker
 from tests.rescind.console.conftest import KEYS
 from tests.rescind.console.site import (

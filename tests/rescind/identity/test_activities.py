@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from rescind._core.identity._verifier import ProofVerifier
+from rescind._core.ledger._operator_calls import LookupFinding
 from rescind._core.protocol._payloads import ActivitySpec
 from rescind._core.protocol._states import OperatorAction
 from rescind._core.reconciliation._payloads import (
@@ -20,7 +21,6 @@ from rescind._core.recovery._keep import KEEP_EFFECTS_ACTIVITY, KeepSagaInput
 from rescind._core.recovery._payloads import CLAIM_SAGA_ACTIVITY
 from rescind._core.recovery._release_locks import RELEASE_LOCKS_ACTIVITY, ReleaseLocksInput
 from rescind.identity import OperatorPolicy, Proof, Statement, sign_statement
-from rescind.ledger import LookupFinding
 from rescind.recovery import UndoSagaInput
 from tests.rescind.identity.conftest import write_policy
 from tests.rescind.recovery.staged import UNSERVED_QUEUE, Stage, StagedSaga

@@ -18,12 +18,12 @@ from rescind._core.contract._errors import get_cause_message
 from rescind._core.contract._sentences import SWEEPER_NAME
 from rescind._core.identity._verifier import ProofVerifier
 from rescind._core.ledger._report import strip_namespace
+from rescind._core.ledger._results import OpenGate
 from rescind._core.recovery._keep import KeepSagaInput
 from rescind._operator._submit import send_keep
 from rescind.cli import Server, Stopped
 from rescind.history import UndoChangesInput
 from rescind.identity import OperatorPolicy, Proof, ProofRejected, Statement
-from rescind.ledger import OpenGate
 from rescind.reconciliation import reconciliation_id
 from rescind.recovery import UndoSagaInput, start_undo
 from tests.rescind.identity.conftest import ENCRYPTION_KEYS, People

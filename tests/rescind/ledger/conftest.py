@@ -7,7 +7,8 @@ from itertools import count
 import psycopg
 import pytest
 
-from rescind.ledger import EffectAddress, Ledger, install
+from rescind._core.ledger._results import EffectAddress
+from rescind.ledger import Ledger, install
 from tests.rescind.ledger.postgres import Server, define_server
 
 _numbers = count()

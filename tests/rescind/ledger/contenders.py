@@ -5,21 +5,12 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from rescind._core.contract._models import Repeat
-from rescind._core.ledger._results import StepIsolation
+from rescind._core.ledger._recovery import Claimed, Extent
+from rescind._core.ledger._results import Blocked, EffectAddress, Go, Sealed, StepIsolation, UndoDone, UndoGo
+from rescind._core.protocol._keys import seal_digest
 from rescind._core.protocol._states import UndoOutcome
 from rescind.evidence._classification import AttemptOutcome
-from rescind.ledger import (
-    Blocked,
-    Claimed,
-    EffectAddress,
-    Extent,
-    Go,
-    Ledger,
-    Sealed,
-    UndoDone,
-    UndoGo,
-    seal_digest,
-)
+from rescind.ledger import Ledger
 from tests.rescind.ledger.steps import EXACT
 
 

@@ -37,11 +37,13 @@ from rescind._core.ledger._client import CallAddress
 from rescind._core.ledger._connection import call_function
 from rescind._core.ledger._forward_sagas import ForwardSagas
 from rescind._core.ledger._operator_calls import LookupFinding
+from rescind._core.ledger._recovery import Claimed
 from rescind._core.ledger._report import build_report_from_ledger
-from rescind._core.ledger._results import StepIsolation
+from rescind._core.ledger._results import Blocked, Busy, Go, LedgerRefusal, StepIsolation, UndoGo, Wait
 from rescind._core.ledger._waiters import Waiter, WaitingSagas
+from rescind._core.protocol._keys import seal_digest
 from rescind._core.protocol._operator_input import Identity
-from rescind.ledger import Blocked, Busy, Claimed, Go, Ledger, LedgerError, Refused, UndoGo, Wait, seal_digest
+from rescind.ledger import Ledger, LedgerError
 
 HOUR = 3600
 SCHEDULED = "2026-01-01T00:00:00Z"
@@ -190,7 +192,7 @@ class Script:
                 result = await (own(*args, **options) if own else self._call(verb, *args, **options))
             except LedgerError as error:
                 result = error
-            has_failed = isinstance(result, LedgerError | Refused | Blocked | Busy | Wait)
+            has_failed = isinstance(result, LedgerError | LedgerRefusal | Blocked | Busy | Wait)
             if not all(self._matches(result, word) for word in expected) or (has_failed and not expected):
                 raise AssertionError(f"`{call.strip()}` gave {result!r}")
 

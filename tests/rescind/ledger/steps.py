@@ -6,9 +6,10 @@ import psycopg
 from pydantic import JsonValue
 
 from rescind._core.contract._models import Repeat
+from rescind._core.ledger._results import Blocked, Busy, EffectAddress, Go, LedgerRefusal, Replay, UndoGo
 from rescind._core.protocol._states import RecordState, UndoOutcome
 from rescind.evidence._classification import AttemptOutcome
-from rescind.ledger import Blocked, Busy, EffectAddress, Go, Ledger, Refused, Replay, UndoGo
+from rescind.ledger import Ledger
 from tests.rescind.sagas import eventually
 
 EXACT: JsonValue = {"grade": "exact", "detail": None}
@@ -22,7 +23,7 @@ async def begin(
     *,
     digest: str = "digest",
     ttl: float = 600,
-) -> Go | Replay | Busy | Blocked | Refused:
+) -> Go | Replay | Busy | Blocked | LedgerRefusal:
     """Begin an attempt of a tool that is called test.tool."""
     return await ledger.begin(
         at,

@@ -5,7 +5,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from rescind.ledger import EffectAddress, Go, Ledger, LedgerUnavailable, install
+from rescind._core.ledger._results import EffectAddress, Go
+from rescind.ledger import Ledger, LedgerUnavailable, install
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.steps import begin, begin_admitted_attempt
 

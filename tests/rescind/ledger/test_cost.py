@@ -5,8 +5,9 @@ import pytest
 
 from rescind._core.contract._models import Repeat
 from rescind._core.ledger._origins import pack_origin
+from rescind._core.ledger._results import EffectAddress
 from rescind._core.protocol._payloads import StepOrigin, UndoSpec
-from rescind.ledger import EffectAddress, Ledger
+from rescind.ledger import Ledger
 
 UNDO = UndoSpec(
     compensate="refund", settle="find", start_to_close=18, first_wait=0.5, longest_wait=30, queue="shop"

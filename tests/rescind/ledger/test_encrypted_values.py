@@ -9,9 +9,10 @@ import pytest
 from rescind._core.contract._models import Repeat
 from rescind._core.encryption._config import EncryptionConfig
 from rescind._core.ledger._facts import FACTS
+from rescind._core.ledger._results import EffectAddress, Go, Refusal, Replay
 from rescind._core.worker._ledger import WorkerLedger
 from rescind.evidence._classification import AttemptOutcome
-from rescind.ledger import EffectAddress, Go, Ledger, LedgerKeyUnavailable, Refusal, Replay, install
+from rescind.ledger import Ledger, LedgerKeyUnavailable, install
 from tests.rescind.encryption.test_settings import Compression
 from tests.rescind.encryption.vault import make_keys
 from tests.rescind.ledger.postgres import Server

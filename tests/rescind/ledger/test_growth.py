@@ -9,10 +9,10 @@ import pytest
 
 from benchmarks.ledger_growth import HISTORIES, LONG_SAGAS, Probe, Reads, open_probe
 from rescind._core.contract._models import Repeat
-from rescind._core.ledger._results import StepIsolation
+from rescind._core.ledger._results import EffectAddress, StepIsolation, UndoGo
 from rescind._core.protocol._states import UndoOutcome
 from rescind.evidence._classification import AttemptOutcome
-from rescind.ledger import EffectAddress, Ledger, UndoGo
+from rescind.ledger import Ledger
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.steps import EXACT, applied, undoing
 

@@ -2,7 +2,8 @@
 
 import pytest
 
-from rescind.ledger import EffectAddress, Ledger
+from rescind._core.ledger._results import EffectAddress
+from rescind.ledger import Ledger
 from tests.rescind.ledger.steps import begin
 
 

@@ -8,8 +8,9 @@ import psycopg
 import pytest
 
 from rescind import Restoration
+from rescind._core.ledger._results import EffectAddress
 from rescind._core.protocol._states import RECORD_TRANSITIONS, SAGA_TRANSITIONS
-from rescind.ledger import EffectAddress, Ledger, install
+from rescind.ledger import Ledger, install
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.steps import applied, stuck, undone
 

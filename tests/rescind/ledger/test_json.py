@@ -5,8 +5,9 @@ from collections.abc import Callable
 import pytest
 from pydantic import JsonValue
 
+from rescind._core.ledger._results import EffectAddress, Replay
 from rescind.evidence._classification import AttemptOutcome
-from rescind.ledger import EffectAddress, Ledger, Replay
+from rescind.ledger import Ledger
 from tests.rescind.ledger.steps import begin, begin_admitted_attempt
 
 VALUES: list[JsonValue] = [

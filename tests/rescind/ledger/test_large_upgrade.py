@@ -9,8 +9,9 @@ import psycopg
 import pytest
 
 from rescind._core.ledger import _install as installer
+from rescind._core.ledger._results import EffectAddress
 from rescind._core.ledger._search import SagaSearch
-from rescind.ledger import EffectAddress, Ledger, install
+from rescind.ledger import Ledger, install
 from tests.compat.released.compare import list_releases, parse_version
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.schema import describe_schema, list_differences

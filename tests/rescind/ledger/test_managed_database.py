@@ -11,8 +11,9 @@ import pytest
 
 from rescind._core._timings import TIMINGS
 from rescind._core.ledger._install import build_install_sql, load_sql_scripts
+from rescind._core.ledger._results import EffectAddress, Go
 from rescind.cli._doctor import _check_ledger
-from rescind.ledger import EffectAddress, Go, Ledger, LedgerNotInstalled, LedgerUnavailable, install
+from rescind.ledger import Ledger, LedgerNotInstalled, LedgerUnavailable, install
 from tests.rescind.ledger.steps import begin
 from tests.support.forked import run
 from tests.support.polling import wait_until

@@ -15,7 +15,8 @@ import pytest
 from rescind._core.ledger import _install as installer
 from rescind._core.ledger._install import build_install_sql, load_sql_scripts
 from rescind._core.ledger._old_workers import OLDEST_SERVED_VERSION, PREVIOUS_RELEASE
-from rescind.ledger import EffectAddress, Ledger, install
+from rescind._core.ledger._results import EffectAddress
+from rescind.ledger import Ledger, install
 from tests.compat.released.compare import FOLDER, list_releases
 from tests.compat.released.samples import read_compressed
 from tests.compat.released.workers import LEDGER_VERSIONS

@@ -7,10 +7,12 @@ from collections.abc import Callable
 import psycopg
 import pytest
 
+from rescind._core.ledger._operator_calls import LookupFinding
+from rescind._core.ledger._results import EffectAddress, Go, Refusal, UndoGo
 from rescind._core.ledger._routes import WorkerRoute
 from rescind._core.protocol._operator_input import AcceptedProof, Identity, IdentityMethod
-from rescind._core.protocol._states import OperatorAction
-from rescind.ledger import EffectAddress, GateState, Go, Ledger, LookupFinding, Refusal, UndoGo
+from rescind._core.protocol._states import GateState, OperatorAction
+from rescind.ledger import Ledger
 from tests.rescind.ledger.steps import applied, begin, stuck
 
 At = Callable[..., EffectAddress]

@@ -8,8 +8,9 @@ import psycopg
 import pytest
 
 from rescind._core._timings import TIMINGS
+from rescind._core.ledger._results import EffectAddress, Go
 from rescind.evidence._classification import AttemptOutcome
-from rescind.ledger import EffectAddress, EffectFenced, Go, Ledger, LedgerError, LedgerUnavailable
+from rescind.ledger import EffectFenced, Ledger, LedgerError, LedgerUnavailable
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.steps import begin, begin_admitted_attempt, wait_until_blocked
 

@@ -5,13 +5,13 @@ from datetime import timedelta
 import pytest
 
 from rescind._core.failover._ledger_calls import IncompleteEffect, RestoredStep
-from rescind._core.ledger._results import StepIsolation
-from rescind.ledger import Go, Ledger, Refused
+from rescind._core.ledger._results import Go, LedgerRefusal, StepIsolation
+from rescind.ledger import Ledger
 from tests.rescind.ledger.contenders import create_contenders
 
 
 @pytest.mark.parametrize("is_worker_late", [False, True])
-@pytest.mark.parametrize(("held", "expected"), [("account", Refused), ("other", Go)])
+@pytest.mark.parametrize(("held", "expected"), [("account", LedgerRefusal), ("other", Go)])
 async def test_retry_of_an_unknown_attempt(
     ledger: Ledger, held: str, expected: type, is_worker_late: bool
 ) -> None:

@@ -2,8 +2,8 @@
 
 import pytest
 
+from rescind._core.ledger._results import Go
 from rescind.evidence._classification import AttemptOutcome
-from rescind.ledger import Go
 from tests.rescind.ledger.steps import begin, undoing
 
 

@@ -6,8 +6,9 @@ from collections.abc import Callable
 import psycopg
 import pytest
 
+from rescind._core.ledger._results import EffectAddress
 from rescind.cli._doctor import _check_ledger
-from rescind.ledger import EffectAddress, Ledger, install
+from rescind.ledger import Ledger, install
 from rescind_dev.postgres import binaries
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.steps import applied

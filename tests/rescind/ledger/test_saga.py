@@ -7,15 +7,10 @@ from datetime import timedelta
 
 import pytest
 
-from rescind.ledger import (
-    EffectAddress,
-    IllegalTransition,
-    Ledger,
-    LedgerBehind,
-    OpenTool,
-    Sealed,
-    seal_digest,
-)
+from rescind._core.ledger._results import EffectAddress, Sealed
+from rescind._core.ledger._views import OpenTool
+from rescind._core.protocol._keys import seal_digest
+from rescind.ledger import IllegalTransition, Ledger, LedgerBehind
 from tests.rescind.ledger.contenders import Contender, create_contenders, describe
 from tests.rescind.ledger.steps import applied, begin, begin_admitted_attempt, stuck, undone
 from tests.support.forked import ROOT

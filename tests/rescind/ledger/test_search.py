@@ -10,12 +10,14 @@ import pytest
 
 from benchmarks import filtered_lists
 from rescind._core.contract._models import Repeat
+from rescind._core.ledger._results import EffectAddress
 from rescind._core.ledger._search import SagaFilter, SagaSearch
 from rescind._core.protocol._keys import seal_digest
 from rescind._core.protocol._labels import SagaLabels
 from rescind._core.protocol._states import OperatorAction, UndoOutcome
+from rescind._core.protocol._status import SagaStatus
 from rescind.evidence._classification import AttemptOutcome
-from rescind.ledger import EffectAddress, Ledger, SagaStatus, install
+from rescind.ledger import Ledger, install
 from tests.rescind.encryption import vault
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.steps import EXACT, undoing

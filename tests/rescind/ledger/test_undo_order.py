@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 
 from rescind._core.contract._models import Repeat
-from rescind._core.ledger._results import BlockReason, StepIsolation
+from rescind._core.ledger._results import Blocked, BlockReason, EffectAddress, Go, StepIsolation, UndoGo
 from rescind._core.protocol._states import UndoOutcome
 from rescind.evidence._classification import AttemptOutcome
-from rescind.ledger import Blocked, EffectAddress, Go, Ledger, UndoGo
+from rescind.ledger import Ledger
 from tests.rescind.ledger.steps import EXACT, undoing
 
 

@@ -8,10 +8,11 @@ from collections.abc import Callable, Iterator
 import psycopg
 import pytest
 
+from rescind._core.ledger._results import EffectAddress
 from rescind._core.ledger._verify import HashedJournalEntry, replay_journal
 from rescind._core.protocol._states import RecordState, UndoOutcome
 from rescind.evidence._classification import AttemptOutcome
-from rescind.ledger import EffectAddress, Ledger, install
+from rescind.ledger import Ledger, install
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.steps import EXACT, applied, begin_admitted_attempt, in_doubt, stuck, undoing
 

@@ -4,9 +4,10 @@ from collections.abc import Callable
 
 import psycopg
 
+from rescind._core.ledger._results import EffectAddress
 from rescind._core.protocol._states import RecordState
 from rescind.evidence._classification import AttemptOutcome
-from rescind.ledger import EffectAddress, Ledger
+from rescind.ledger import Ledger
 from tests.rescind.ledger.postgres import Server
 from tests.rescind.ledger.steps import applied, begin, begin_admitted_attempt
 

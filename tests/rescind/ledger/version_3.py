@@ -7,7 +7,8 @@ from typing import Any
 import psycopg
 
 from rescind._core.ledger._install import _ASSUME_OWNER_SQL
-from rescind.ledger import EffectAddress, Ledger
+from rescind._core.ledger._results import EffectAddress
+from rescind.ledger import Ledger
 from tests.rescind.ledger.postgres import Server
 
 VERSION = 3

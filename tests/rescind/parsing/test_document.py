@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 from pydantic import JsonValue
 
-from rescind.parsing import Unreadable, parse_document, read_document
+from rescind.parsing import Unreadable, read_document
+from rescind.parsing._document import parse_document
 
 
 @pytest.mark.parametrize(

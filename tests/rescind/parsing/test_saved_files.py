@@ -7,7 +7,8 @@ import pytest
 
 from rescind._core.encryption._config import EncryptionConfig
 from rescind.mcp.declarations import DeclarationError
-from rescind.parsing import Unreadable, parse_document
+from rescind.parsing import Unreadable
+from rescind.parsing._document import parse_document
 from rescind.plans import Checked
 from tests.rescind.parsing.samples import PLAN, SAMPLES
 

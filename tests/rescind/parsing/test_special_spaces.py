@@ -2,7 +2,8 @@
 
 import pytest
 
-from rescind.parsing import Unreadable, parse_document
+from rescind.parsing import Unreadable
+from rescind.parsing._document import parse_document
 
 
 @pytest.mark.parametrize("space", "\u00a0\u202f\u3000")

@@ -13,7 +13,8 @@ from activities.payments import TransferMoney
 from rescind import Call, Request, Result, Tool
 from rescind._operator._errors import Stopped
 from rescind.cli import read_input, validate_workflow_input
-from rescind.parsing import parse_document, validate_new_input
+from rescind.parsing._document import parse_document
+from rescind.parsing._validate_input import validate_new_input
 from rescind.plans import Checked, check
 from rescind.tools.money import Amount
 from workflows.book_trip import Trip

@@ -11,6 +11,8 @@ from temporalio.api.operatorservice.v1 import AddSearchAttributesRequest
 from temporalio.worker import Worker
 
 from rescind import RecordState, SagaState
+from rescind._core.ledger._recovery import Claimed
+from rescind._core.ledger._results import EffectAddress
 from rescind._core.protocol._states import OperatorAction
 from rescind._core.protocol._system_workflows import (
     OPERATIONS_QUEUE,
@@ -19,7 +21,7 @@ from rescind._core.protocol._system_workflows import (
     ReconcileInput,
 )
 from rescind._core.reconciliation import _activities
-from rescind.ledger import Claimed, EffectAddress, Ledger
+from rescind.ledger import Ledger
 from rescind.reconciliation import Pace, ensure_reconciliation, reconciliation_id
 from tests.rescind.alerts.pager import Pager
 from tests.rescind.reconciliation.driver import A, B, ReconciliationDriver

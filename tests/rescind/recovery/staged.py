@@ -27,6 +27,7 @@ from temporalio.workflow import ParentClosePolicy
 from rescind import Catalogue, RecordState, Repeat
 from rescind._core.alerts._models import AlertConfig
 from rescind._core.contract._tool import AnyTool
+from rescind._core.ledger._results import EffectAddress
 from rescind._core.protocol._keys import provider_key, seal_digest
 from rescind._core.protocol._payloads import ActivitySpec, StepOrigin, build_undo_spec
 from rescind._core.protocol._saga_activities import OPEN_SAGA_QUERY, SEAL_ACTIVITY_NAME
@@ -39,7 +40,7 @@ from rescind._core.worker._runtime import WorkerRuntime
 from rescind._core.worker._saga_activities import create_saga_activities
 from rescind._operator._connection import fetch_namespace_id
 from rescind.evidence._classification import AttemptOutcome
-from rescind.ledger import EffectAddress, Ledger, install
+from rescind.ledger import Ledger, install
 from rescind.saga import QUERY
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.sagas import Handle, until

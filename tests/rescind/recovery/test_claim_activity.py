@@ -8,11 +8,11 @@ from temporalio.exceptions import ApplicationError
 
 from rescind._core.contract._sentences import SWEEPER_NAME
 from rescind._core.ledger._recovery import Extent
+from rescind._core.ledger._results import EffectAddress
 from rescind._core.protocol._report import StepCounts, count_by_status
 from rescind._core.recovery._payloads import CLAIM_SAGA_ACTIVITY, ClaimSagaResult
 from rescind._core.recovery._undo_workflow import undo_approval_digest
 from rescind._core.temporal_reads import _workflow_status
-from rescind.ledger import EffectAddress
 from rescind.recovery import UndoSagaInput, undo_id
 from tests.rescind.recovery.staged import INSTANT, LONG, QUEUE, UNSERVED_QUEUE, Stage, StagedSaga
 from tests.rescind.toy_world import MAKE_DEAR, MAKE_THING, SHOUT

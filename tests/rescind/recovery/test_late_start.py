@@ -3,8 +3,8 @@
 import pytest
 
 from rescind import SagaState
+from rescind._core.ledger._results import EffectAddress
 from rescind._core.protocol._states import OperatorAction
-from rescind.ledger import EffectAddress
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import World

@@ -12,8 +12,9 @@ from temporalio.worker import Worker
 
 from rescind._core._timings import TIMINGS
 from rescind._core.ledger._recovery import EffectFilter, SagaOutline
+from rescind._core.ledger._results import EffectAddress
 from rescind._core.protocol._states import OperatorAction, SagaState
-from rescind.ledger import EffectAddress, Ledger
+from rescind.ledger import Ledger
 from rescind.recovery import undo_id
 from tests.rescind.continued_workflows import WORKFLOWS, MakeInStages, Stages
 from tests.rescind.sagas import Handle, Sagas, eventually, get_undone_things

@@ -7,7 +7,9 @@ import pytest
 
 from rescind import Outcome, SagaReport, SagaState
 from rescind._core._timings import TIMINGS
-from rescind.ledger import EffectAddress, GateState, Ledger
+from rescind._core.ledger._results import EffectAddress
+from rescind._core.protocol._states import GateState
+from rescind.ledger import Ledger
 from tests.rescind.approvals.conftest import People, lines
 from tests.rescind.recovery.conftest import Undo, make_things
 from tests.rescind.sagas import Handle, Sagas, eventually

@@ -8,8 +8,8 @@ from temporalio.common import RetryPolicy
 from temporalio.worker import Replayer
 
 from rescind import RescindPlugin, SagaState, get_saga_report
+from rescind._core.ledger._results import EffectAddress
 from rescind._core.saga import _after_commit
-from rescind.ledger import EffectAddress
 from rescind.recovery import Sweeping
 from tests.rescind.namespaces import define_task_queue
 from tests.rescind.recovery.conftest import look_once

@@ -6,7 +6,7 @@ from temporalio.common import RetryPolicy
 
 from rescind import CompensationStatus, Outcome, SagaReport, SagaState
 from rescind._core.contract._models import Repeat
-from rescind.ledger import EffectAddress
+from rescind._core.ledger._results import EffectAddress
 from rescind.reconciliation import reconciliation_id
 from tests.rescind.namespaces import define_task_queue
 from tests.rescind.saga.scripted import (

@@ -15,12 +15,13 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core._timings import TIMINGS
 from rescind._core.ledger._recovery import Extent
+from rescind._core.ledger._results import EffectAddress
+from rescind._core.protocol._keys import seal_digest
 from rescind._core.reports._wait_reader import fetch_waits
 from rescind._core.sweeper._activity import Sweeper
 from rescind._core.sweeper._workflow import SWEEP_ACTIVITY, SweepInput, SweepResult
 from rescind._core.temporal_reads._workflow_status import is_workflow_open
 from rescind._core.worker._runtime import WorkerRuntime
-from rescind.ledger import EffectAddress, seal_digest
 from rescind.reconciliation import reconciliation_id
 from rescind.recovery import Sweeping, undo_id
 from tests.rescind.recovery.staged import INSTANT, LONG, QUEUE, UNSERVED_QUEUE, Stage

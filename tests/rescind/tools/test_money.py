@@ -2,7 +2,7 @@
 
 import pytest
 
-from rescind.parsing import validate_new_input
+from rescind.parsing._validate_input import validate_new_input
 from rescind.tools.money import format_amount, with_currency
 from rescind.tools.stripe import CreateInvoice
 

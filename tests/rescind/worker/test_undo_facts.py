@@ -10,6 +10,7 @@ from rescind._core._timings import TIMINGS
 from rescind._core.adapters._activity_context import ProvidedKey
 from rescind._core.adapters._lookup import Baseline, dump_baseline
 from rescind._core.adapters._step_kind import get_step_kind
+from rescind._core.ledger._results import UndoGo
 from rescind._core.protocol._evidence import Declared, Finding
 from rescind._core.protocol._payloads import StepFacts, UndoInput, build_undo_spec
 from rescind._core.protocol._undo_facts import AttemptFacts, LedgerFacts, LookupFacts, ToolFacts, UndoFacts
@@ -18,7 +19,6 @@ from rescind._core.worker._key_use import KeyDoubt
 from rescind._core.worker._lookup import NO_SIGHTING, Sighting
 from rescind._core.worker._tool_values import read_receipt, to_stored_step
 from rescind._core.worker._undo_calls import UndoCalls
-from rescind.ledger import UndoGo
 from tests.rescind.worker.provider import Payment, declare
 
 NOW, HOUR, DEFAULT_DELAY = datetime(2030, 1, 1, tzinfo=UTC), 3600, 10

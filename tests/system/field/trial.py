@@ -18,8 +18,9 @@ from temporalio.exceptions import ApplicationError
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 from rescind import Grade, RescindPlugin, Saga
+from rescind._core.ledger._views import SagaView
 from rescind._core.protocol._status import SagaStatus
-from rescind.ledger import Ledger, SagaView, install
+from rescind.ledger import Ledger, install
 from rescind.recovery import Sweeping
 from tests.rescind.alerts.pager import Pager
 from tests.rescind.namespaces import client_with_sweeper, new_namespace

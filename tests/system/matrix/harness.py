@@ -10,7 +10,8 @@ from typing import Any
 
 from temporalio.client import Client
 
-from rescind.ledger import Ledger, SagaView
+from rescind._core.ledger._views import SagaView
+from rescind.ledger import Ledger
 from tests.rescind.sagas import Handle, event_name
 from tests.support.faults import Fault, Seen
 from tests.support.faults.git import GitFaults

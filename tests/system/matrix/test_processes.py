@@ -12,7 +12,8 @@ import pytest
 
 from embedded.world import World, difference, snapshot
 from rescind import RecordState, SagaState
-from rescind.ledger import Ledger, SagaView
+from rescind._core.ledger._views import SagaView
+from rescind.ledger import Ledger
 from tests.rescind.sagas import Handle, until
 from tests.rescind.tools.fake_providers import connect_fake_providers
 from tests.support.faults import Fault

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 import pytest
 
 from rescind import RecordState, SagaState
-from rescind.ledger import SagaView
+from rescind._core.ledger._views import SagaView
 from tests.system.matrix.cells import Cell, Step, Trouble
 from tests.system.matrix.harness import Ended
 from tests.system.matrix.verdict import judge

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from rescind import RecordState, SagaState
-from rescind.ledger import SagaView
+from rescind._core.ledger._views import SagaView
 from tests.support.exemptions import Exemption
 from tests.system.matrix.cells import Cell, Step, Trouble
 from tests.system.matrix.harness import Ended

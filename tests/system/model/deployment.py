@@ -14,10 +14,11 @@ from temporalio.contrib.pydantic import pydantic_data_converter
 from temporalio.service import RetryConfig
 
 from embedded import Description
+from rescind._core.ledger._views import SagaView
 from rescind._operator._connection import Server
 from rescind._operator._resume import ResumePreview, preview_resume
 from rescind.encryption import EncryptionConfig
-from rescind.ledger import Ledger, LedgerUnavailable, SagaView
+from rescind.ledger import Ledger, LedgerUnavailable
 from rescind.recovery import Sweeping
 from rescind_dev.stack import DevServers
 from tests.rescind.namespaces import new_namespace

@@ -26,9 +26,9 @@ from temporalio.exceptions import ApplicationError, CancelledError, TerminatedEr
 from temporalio.exceptions import TimeoutError as WorkflowTimeoutError
 from temporalio.service import RPCError
 
+from rescind._core.ledger._views import SagaView
 from rescind._core.protocol._system_workflows import undo_id
 from rescind._operator._resume import ResumePreview
-from rescind.ledger import SagaView
 from rescind.recovery import UndoSagaInput, start_undo
 from tests.rescind.sagas import Handle, event_name
 from tests.support.exemptions import Exemption

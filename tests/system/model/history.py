@@ -16,7 +16,7 @@ from temporalio.exceptions import TimeoutError as WorkflowTimeoutError
 from temporalio.service import RPCError
 
 from rescind import RecordState, Repeat
-from rescind.ledger import EffectView
+from rescind._core.ledger._views import EffectView
 from tests.rescind.sagas import Handle
 from tests.system.model.scenarios import find_step_names
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 
 from rescind import RecordState, SagaState
 from rescind._core.ledger._report import build_report_from_ledger
-from rescind.ledger import EffectView, JournalLine, SagaView
+from rescind._core.ledger._views import EffectView, JournalLine, SagaView
 from tests.support.exemptions import Exemption
 from tests.system.model.oracle import Rule, Violation, list_passed_calls
 from tests.system.model.provider import Provider

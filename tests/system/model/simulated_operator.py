@@ -9,7 +9,7 @@ from temporalio.client import Client, WorkflowUpdateFailedError, WorkflowUpdateR
 from temporalio.service import RPCError
 
 from rescind import RecordState
-from rescind.ledger import EffectView, SagaView
+from rescind._core.ledger._views import EffectView, SagaView
 from rescind.reconciliation import Action, ensure_reconciliation, reconciliation_id
 from tests.system.model.provider import Provider
 from tests.system.model.reference_model import UNRESOLVED

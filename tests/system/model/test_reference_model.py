@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 import pytest
 
 from rescind import RecordState, SagaState
-from rescind.ledger import EffectView, JournalLine
+from rescind._core.ledger._views import EffectView, JournalLine
 from tests.system.model.oracle import Rule
 from tests.system.model.provider import Provider, ProviderCall
 from tests.system.model.reference_model import (

@@ -11,7 +11,7 @@ from pydantic import JsonValue
 from pydantic_core import to_json
 
 from rescind import Grade, RecordState, SagaReport, SagaState
-from rescind.ledger import EffectView
+from rescind._core.ledger._views import EffectView
 from tests.system.plan_model.generated import Alternative, GeneratedPlan
 from tests.system.plan_model.ordering import out_of_order, step_of
 from tests.system.plan_model.run import PlanOutcome

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 from pydantic_core import to_json
 
-from rescind.ledger import SagaView
+from rescind._core.ledger._views import SagaView
 from tests.system.plan_model.generated import GeneratedPlan, Step
 
 

@@ -13,7 +13,8 @@ from temporalio.exceptions import ApplicationError
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 from rescind import Grade, RecordState, RescindPlugin, Saga, SagaState
-from rescind.ledger import Ledger, SagaView, install
+from rescind._core.ledger._views import SagaView
+from rescind.ledger import Ledger, install
 from rescind.reconciliation import Pace
 from rescind.recovery import Sweeping
 from tests.rescind.alerts.notices import Channel

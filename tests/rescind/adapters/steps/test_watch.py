@@ -13,10 +13,10 @@ from temporalio.common import RawValue
 from temporalio.exceptions import ApplicationError, ChildWorkflowError
 
 from rescind import Outcome, Saga, SagaReport
+from rescind._core.protocol._status import SagaStatus
 from rescind._core.saga._registry import QUERY
 from rescind._operator._open_block import OpenBlock
 from rescind.cli._app import app as rescind
-from rescind.ledger import SagaStatus
 from tests.rescind.adapters.steps.app import (
     BODIES,
     SECOND,

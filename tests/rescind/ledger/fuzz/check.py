@@ -7,8 +7,9 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import TypeAlias, cast
 
+from rescind._core.ledger._views import EffectView, SagaView
 from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
-from rescind.ledger import EffectView, Ledger, LedgerError, SagaView
+from rescind.ledger import Ledger, LedgerError
 from tests.rescind.ledger.fuzz.forward import Step
 from tests.rescind.ledger.fuzz.saga import FuzzedSaga
 from tests.rescind.ledger.fuzz.world import Kind

@@ -7,21 +7,10 @@ from collections.abc import Awaitable
 from dataclasses import dataclass, field
 
 from rescind._core.contract._models import Repeat
+from rescind._core.ledger._results import Blocked, Busy, EffectAddress, Go, LedgerRefusal, Replay, Wait
 from rescind._core.protocol._states import RecordState
 from rescind.evidence._classification import AttemptOutcome
-from rescind.ledger import (
-    Blocked,
-    Busy,
-    EffectAddress,
-    EffectFenced,
-    Go,
-    IllegalTransition,
-    Ledger,
-    Refused,
-    Replay,
-    TakenOver,
-    Wait,
-)
+from rescind.ledger import EffectFenced, IllegalTransition, Ledger, TakenOver
 from tests.rescind.ledger.fuzz.world import WANTED, Kind, World
 
 TTL = 0.3  # an attempt may act and land within this time, seconds
@@ -106,7 +95,7 @@ class Forward:
         if isinstance(answer, Busy):
             await asyncio.sleep(min(answer.wait, TTL))
             return "busy"
-        if isinstance(answer, Refused | Blocked):
+        if isinstance(answer, LedgerRefusal | Blocked):
             return "refused"
         if answer.ask and step.world.stands():
             await self.ledger.finish(at, answer.attempt, AttemptOutcome.APPLIED, result={}, found=True)
@@ -127,7 +116,7 @@ class Forward:
             return "too late"
         return await self._call(step, answer.attempt, end)
 
-    async def _begin(self, at: EffectAddress, step: Step) -> Go | Replay | Busy | Blocked | Refused:
+    async def _begin(self, at: EffectAddress, step: Step) -> Go | Replay | Busy | Blocked | LedgerRefusal:
         try:
             return await self.ledger.begin(
                 at,

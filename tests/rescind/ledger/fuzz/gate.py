@@ -7,17 +7,10 @@ from dataclasses import dataclass, field
 from itertools import count
 
 from rescind._core.contract._models import Repeat
+from rescind._core.ledger._results import EffectAddress, GateAnswer, Go
+from rescind._core.protocol._states import GateState
 from rescind.evidence._classification import AttemptOutcome
-from rescind.ledger import (
-    EffectAddress,
-    EffectFenced,
-    GateAnswer,
-    GateState,
-    Go,
-    IllegalTransition,
-    Ledger,
-    TakenOver,
-)
+from rescind.ledger import EffectFenced, IllegalTransition, Ledger, TakenOver
 from tests.rescind.ledger.fuzz.world import Kind, World
 
 TTL = 0.2  # an attempt may act and land within this time, seconds

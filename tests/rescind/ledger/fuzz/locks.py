@@ -5,9 +5,9 @@ import random
 from contextlib import suppress
 from dataclasses import dataclass
 
-from rescind._core.ledger._results import BlockReason
+from rescind._core.ledger._results import BlockReason, Go, UndoGo
 from rescind._core.protocol._states import OperatorAction, UndoOutcome
-from rescind.ledger import Go, Ledger, UndoGo
+from rescind.ledger import Ledger
 from tests.rescind.ledger.contenders import Contender
 from tests.rescind.ledger.fuzz.check import Findings, many
 

@@ -5,19 +5,11 @@ from collections.abc import Coroutine
 from contextlib import suppress
 from dataclasses import dataclass
 
+from rescind._core.ledger._recovery import Claimed, Extent
+from rescind._core.ledger._results import Busy, EffectAddress, LedgerRefusal, UndoGo, Wait
+from rescind._core.protocol._keys import seal_digest
 from rescind._core.protocol._states import OperatorAction, RecordState, SagaState, UndoOutcome
-from rescind.ledger import (
-    Busy,
-    Claimed,
-    EffectAddress,
-    Extent,
-    IllegalTransition,
-    Refused,
-    TakenOver,
-    UndoGo,
-    Wait,
-    seal_digest,
-)
+from rescind.ledger import IllegalTransition, TakenOver
 from tests.rescind.ledger.fuzz.forward import LATE, TTL, Forward, Step, swallow
 from tests.rescind.ledger.fuzz.world import Kind
 
@@ -107,7 +99,7 @@ class FuzzedSaga(Forward):
 
     async def _commit(self) -> None:
         sealed = await self.ledger.seal(self.id, 0, seal_digest(self.applied))
-        if isinstance(sealed, Refused):
+        if isinstance(sealed, LedgerRefusal):
             await self.unwind(0)
         elif self.rng.random() < 0.5:
             await self.ledger.promote(self.id)

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from functools import cache, partial
 from typing import Any, NamedTuple
 
-from rescind.ledger import seal_digest
+from rescind._core.protocol._keys import seal_digest
 from tests.rescind.ledger.orders.database import EXPIRED_AT, FAR_FUTURE_SECONDS, KEY, SAGA
 
 MAX_ATTEMPTS = 2

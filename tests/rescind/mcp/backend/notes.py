@@ -13,7 +13,7 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 from rescind import Call, Grade, Receipt, Request, Restoration, Result, Retries, Saga, Tool
 from rescind.evidence import Refused
-from rescind.mcp.backend import Backend
+from rescind.mcp._backend import Backend
 
 QUEUE = "notes"
 

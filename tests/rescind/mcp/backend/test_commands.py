@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from rescind.mcp._backend import open_backend
 from rescind.mcp._records import StartCommand, UpstreamFolder, list_upstream_ids
-from rescind.mcp.backend import open_backend
 from tests.rescind.mcp.backend.notes import run_worker, write_note
 from tests.rescind.mcp.backend.support import is_backend_running, stop_backend, wait_until
 from tests.rescind.mcp.proxies import run_rescind, run_rescind_process

@@ -37,8 +37,8 @@ from temporalio.service import RPCError
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 from rescind.encryption import KeyRing
-from rescind.mcp.backend import Backend, open_backend
-from rescind.mcp.backend._signatures import MAX_AGE_SECONDS, Signer
+from rescind.mcp._backend import Backend, open_backend
+from rescind.mcp._backend._signatures import MAX_AGE_SECONDS, Signer
 from rescind.recovery import SWEEP_ID, fetch_sweep_count
 from rescind_dev import ports
 from rescind_dev.http import DIRECT

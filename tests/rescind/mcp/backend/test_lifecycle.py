@@ -16,7 +16,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from rescind.mcp.backend import (
+from rescind.mcp._backend import (
     Backend,
     BackendUnavailableError,
     describe_startup,
@@ -34,7 +34,7 @@ from tests.rescind.mcp.backend.support import (
 
 USER = """
 import asyncio, sys
-from rescind.mcp.backend import open_backend
+from rescind.mcp._backend import open_backend
 
 async def main():
     async with open_backend() as backend:

@@ -11,7 +11,7 @@ from rescind import Catalogue
 from rescind.mcp.declarations import DeclarationError, DeclaredTools, load_declaration, to_tool_name
 from rescind.mcp.declarations._commands import build_command, check_command
 from rescind.mcp.declarations._expressions import EvaluationError
-from rescind.parsing import validate_new_input
+from rescind.parsing._validate_input import validate_new_input
 from rescind.plans import check
 from tests.rescind.mcp.declarations.crm import Crm
 

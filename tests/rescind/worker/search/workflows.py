@@ -19,7 +19,8 @@ from rescind import Catalogue, Risk, Tool
 from rescind._core.failover import _watcher
 from rescind._core.failover._ledger_calls import RestoredStep
 from rescind._core.ledger._recovery import Extent
-from rescind._core.ledger._results import EffectAddress
+from rescind._core.ledger._results import EffectAddress, LedgerRefusal
+from rescind._core.protocol._keys import seal_digest
 from rescind._core.protocol._payloads import (
     UNKNOWN_TOOL_UNDO_SPEC,
     FailedAttempt,
@@ -38,7 +39,6 @@ from rescind._core.worker._origin import OriginHeaders
 from rescind._core.worker._settle import create_generic_settle_activity
 from rescind._core.worker._undo import create_undo_activity
 from rescind.evidence._classification import AttemptOutcome
-from rescind.ledger import Refused, seal_digest
 from tests.rescind.worker.search.activities import ask_world
 from tests.rescind.worker.search.conversation import Conversation
 from tests.rescind.worker.search.engine import NAMESPACE, Engine
@@ -300,7 +300,7 @@ class Workflows:
 
     async def _commit(self, has_pivot: bool) -> None:
         keys = [self._address.key, _PIVOT_KEY] if has_pivot else [self._address.key]
-        assert not isinstance(await self._ledger.seal(self._saga_id, 0, seal_digest(keys)), Refused)
+        assert not isinstance(await self._ledger.seal(self._saga_id, 0, seal_digest(keys)), LedgerRefusal)
         await self._ledger.promote(self._saga_id)
 
     async def _restore_ledger(self, payment: str) -> None:

@@ -10,9 +10,10 @@ from temporalio.api.enums.v1 import EventType, WorkflowTaskFailedCause
 from temporalio.client import ScheduleOverlapPolicy
 
 from rescind._core.contract._sentences import APPROVAL_TIMER_PREFIX
+from rescind._core.ledger._operator_calls import OpenEffect
 from rescind._core.ledger._report import strip_namespace
+from rescind._core.ledger._results import OpenGate
 from rescind._core.protocol._system_workflows import RETRY_NOW_SIGNAL, reconciliation_id
-from rescind.ledger import OpenEffect, OpenGate
 from rescind.recovery import SWEEP_ID
 from tests.support.forked import CommandResult
 from tests.system.applications.deploys.cells import Cell

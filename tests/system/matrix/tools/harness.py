@@ -17,7 +17,8 @@ from embedded.environment import only
 from embedded.sandbox.faults import Fault
 from embedded.world import World, snapshot
 from rescind import RescindPlugin, SagaReport
-from rescind.ledger import Ledger, SagaView
+from rescind._core.ledger._views import SagaView
+from rescind.ledger import Ledger
 from rescind.reconciliation import Pace
 from rescind.tools import _settings
 from tests.rescind.sagas import eventually

@@ -16,7 +16,7 @@ from temporalio.client import (
 from temporalio.service import RPCError
 
 from rescind import RecordState, SagaState
-from rescind.ledger import EffectView, SagaView
+from rescind._core.ledger._views import EffectView, SagaView
 from rescind.reconciliation import ensure_reconciliation, reconciliation_id
 from rescind.recovery import UndoSagaInput, start_undo
 from tests.rescind.sagas import until

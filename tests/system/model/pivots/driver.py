@@ -12,7 +12,7 @@ from temporalio.client import Client
 from rescind import RecordState
 from rescind._core.approvals._payloads import REQUEST_APPROVAL_ACTIVITY, REQUEST_DECISION_ACTIVITY
 from rescind._core.contract._sentences import NOT_STARTED_MARK
-from rescind.ledger import SagaView
+from rescind._core.ledger._views import SagaView
 from tests.support.exemptions import Exemption
 from tests.system.model.driver import Driver, Servers
 from tests.system.model.oracle import PENDING_RULES, Observation, Rule, Violation

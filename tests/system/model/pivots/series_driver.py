@@ -6,7 +6,7 @@ import time
 from temporalio.client import Client
 
 from rescind import SagaState
-from rescind.ledger import SagaView
+from rescind._core.ledger._views import SagaView
 from rescind.reconciliation import reconciliation_id
 from tests.rescind.sagas import Handle
 from tests.support.exemptions import Exemption

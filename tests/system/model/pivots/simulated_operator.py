@@ -14,6 +14,8 @@ from temporalio.client import (
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind import RecordState, SagaState
+from rescind._core.ledger._results import OpenGate
+from rescind._core.ledger._views import EffectView, SagaView
 from rescind._core.protocol._keys import prefix_with_saga_key
 from rescind._core.protocol._system_workflows import choose_operations_queue
 from rescind._core.recovery._keep import KEEP_SAGA_WORKFLOW, KeepSagaInput
@@ -21,7 +23,6 @@ from rescind._core.resume._reset_point import ResetPlan
 from rescind._operator._connection import Server
 from rescind._operator._errors import Stopped
 from rescind._operator._resume import ResumeAction
-from rescind.ledger import EffectView, OpenGate, SagaView
 from rescind.reconciliation import reconciliation_id
 from rescind.recovery import UndoSagaInput, start_undo
 from tests.system.model.driver import Servers

@@ -1,6 +1,6 @@
 """The backend process. It runs the servers, enforces the retention, and exits when unused or when a server exits.
 
-Usage: `python -m rescind.mcp.backend._process FOLDER`, with the locked process file as standard input.
+Usage: `python -m rescind.mcp._backend._process FOLDER`, with the locked process file as standard input.
 """
 
 import asyncio
@@ -25,15 +25,15 @@ from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest
 from temporalio.client import Client
 
 from rescind.ledger import Ledger, install
+from rescind.mcp._backend._files import BackendFiles, BackendUnavailableError, Endpoints, try_lock
+from rescind.mcp._backend._settings import read_idle_timeout, read_retention
 from rescind.mcp._records import UpstreamFolder, format_workflow_prefix, list_upstream_ids
-from rescind.mcp.backend._files import BackendFiles, BackendUnavailableError, Endpoints, try_lock
-from rescind.mcp.backend._settings import read_idle_timeout, read_retention
 from rescind.reconciliation import ensure_search_attributes
 from rescind_dev import settings
 from rescind_dev.durable import DurableServers, write_durably
 from rescind_dev.postgres import LEDGER_LOGIN
 
-_LOG = logging.getLogger("rescind.mcp.backend")
+_LOG = logging.getLogger("rescind.mcp._backend")
 
 _POLL_SECONDS = 0.25
 _PURGE_INTERVAL = timedelta(hours=1)

@@ -7,8 +7,8 @@ import sys
 from pathlib import Path
 from typing import IO
 
-from rescind.mcp.backend._files import BackendFiles, BackendUnavailableError, Endpoints, try_lock
-from rescind.mcp.backend._settings import read_idle_timeout, save_retention
+from rescind.mcp._backend._files import BackendFiles, BackendUnavailableError, Endpoints, try_lock
+from rescind.mcp._backend._settings import read_idle_timeout, save_retention
 
 _POLL_SECONDS = 0.05
 _MAX_STARTS = 3  # of a process that exits without leaving a reason
@@ -17,7 +17,7 @@ _MAX_LOG_BYTES = 5_000_000
 # Clients kill a server's process group, and some also its descendants. This intermediate process exits immediately,
 # so the backend is neither.
 _DETACH = "import os, sys; os.posix_spawn(sys.argv[1], sys.argv[1:], os.environ)"
-_BACKEND_COMMAND = (sys.executable, "-P", "-m", "rescind.mcp.backend._process")
+_BACKEND_COMMAND = (sys.executable, "-P", "-m", "rescind.mcp._backend._process")
 
 
 class Lease:

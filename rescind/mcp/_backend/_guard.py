@@ -15,8 +15,8 @@ from temporalio.plugin import SimplePlugin
 from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner
 
 from rescind._temporal_compat import require_activation_hooks
-from rescind.mcp.backend._signatures import Signer, SigningOutboundInterceptor, remove_signatures
-from rescind.mcp.backend._workflow_guard import REJECTED_ERROR_TYPE, REJECTED_MESSAGE, GuardedRunner
+from rescind.mcp._backend._signatures import Signer, SigningOutboundInterceptor, remove_signatures
+from rescind.mcp._backend._workflow_guard import REJECTED_ERROR_TYPE, REJECTED_MESSAGE, GuardedRunner
 
 
 class InputGuardPlugin(SimplePlugin):

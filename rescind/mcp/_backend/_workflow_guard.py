@@ -18,7 +18,7 @@ from temporalio.bridge.proto.workflow_completion import WorkflowActivationComple
 from temporalio.worker import WorkflowInstance, WorkflowInstanceDetails, WorkflowRunner
 
 from rescind.encryption import StrictKeyRing
-from rescind.mcp.backend._signatures import MessageKind, Signer
+from rescind.mcp._backend._signatures import MessageKind, Signer
 from rescind.recovery import SWEEP_ID
 
 _LOG = logging.getLogger(__name__)

@@ -9,8 +9,8 @@ deleted once its changes are purged and no proxy has used it within the retentio
 folder yourself.
 """
 
-from rescind.mcp.backend._backend import Backend, hold_user_backend, open_backend
-from rescind.mcp.backend._files import (
+from rescind.mcp._backend._backend import Backend, hold_user_backend, open_backend
+from rescind.mcp._backend._files import (
     BackendUnavailableError,
     describe_startup,
     ensure_private_directory,

@@ -4,7 +4,7 @@ import os
 from datetime import timedelta
 
 from rescind._durations import parse_duration
-from rescind.mcp.backend._files import BackendFiles, BackendUnavailableError
+from rescind.mcp._backend._files import BackendFiles, BackendUnavailableError
 from rescind_dev.durable import write_durably
 
 RETENTION_VARIABLE = "RESCIND_MCP_RETENTION"

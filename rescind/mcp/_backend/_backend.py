@@ -18,14 +18,14 @@ from rescind import RescindPlugin, Tool
 from rescind._temporal_compat import InlinePayloadDataConverter
 from rescind.encryption import EncryptionError, StrictKeyRing
 from rescind.ledger import Ledger, LedgerError, LedgerNotInstalled, install
-from rescind.mcp.backend._files import (
+from rescind.mcp._backend._files import (
     BackendFiles,
     BackendUnavailableError,
     Endpoints,
     ensure_private_directory,
 )
-from rescind.mcp.backend._guard import InputGuardPlugin
-from rescind.mcp.backend._lease import Lease
+from rescind.mcp._backend._guard import InputGuardPlugin
+from rescind.mcp._backend._lease import Lease
 from rescind_dev.settings import CONFIGURED_BY
 
 _LOG = logging.getLogger(__name__)
