@@ -32,7 +32,6 @@ from rescind.cli import ExitCode, Stopped
 from rescind.cli._input import format_input_path, parse_input_file, validate_input
 from rescind.parsing import Document, Unreadable
 from rescind.parsing._document import parse_document
-from rescind.parsing._input_text import STANDARD_INPUT
 from rescind.parsing._source_map import SourceMap, ValuePath
 
 
@@ -107,7 +106,7 @@ def _validate_arguments(model: type[BaseModel], inputs: Sequence[str | Path]) ->
 
 def _parse_input(given: str | Path) -> tuple[str, Document]:
     if isinstance(given, Path):
-        if given != STANDARD_INPUT and not os.path.lexists(given):
+        if given != Path("-") and not os.path.lexists(given):
             raise _build_error(
                 f"There is no file {format_input_path(given)}. Check its path, or pass JSON text with --input."
             )

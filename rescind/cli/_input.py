@@ -10,9 +10,12 @@ import typer
 from pydantic import BaseModel, JsonValue, ValidationError
 from pydantic_core import ErrorDetails
 
-from rescind import parsing
 from rescind._core.protocol._formatting import escape_control_characters
 from rescind._operator._errors import ExitCode, Stopped
+from rescind.parsing import Document, Unreadable, read_document
+from rescind.parsing._error_messages import explain_validation_error
+from rescind.parsing._input_text import STANDARD_INPUT
+from rescind.parsing._string_checks import placeholders, reject_lone_surrogates
 from rescind.parsing._typed_input import TypedInput
 
 ModelT = TypeVar("ModelT", bound=BaseModel)
@@ -30,22 +33,22 @@ def read_input(path: Path, model: type[ModelT]) -> ModelT:
     return validate_input(document.plain, model, source=format_input_path(path), document=document)
 
 
-def parse_input_file(path: Path) -> parsing.Document:
+def parse_input_file(path: Path) -> Document:
     """Parse a JSON or YAML file (`-` for standard input), or raise `Stopped` with the line number and a fix."""
     try:
-        return parsing.read_document(path)
-    except parsing.Unreadable as error:
+        return read_document(path)
+    except Unreadable as error:
         raise _build_bad_input_error(f"{format_input_path(path)}: {error}.") from None
 
 
 def short_name(path: Path) -> str:
     """Return a name for use in a workflow ID: the file's stem, or a random name for standard input."""
-    return uuid.uuid4().hex[:8] if path == parsing.STANDARD_INPUT else path.stem
+    return uuid.uuid4().hex[:8] if path == STANDARD_INPUT else path.stem
 
 
 def format_input_path(path: Path) -> str:
     """Return the file's name for use in messages."""
-    return "Standard input" if path == parsing.STANDARD_INPUT else escape_control_characters(str(path))
+    return "Standard input" if path == STANDARD_INPUT else escape_control_characters(str(path))
 
 
 def validate_workflow_input(plain: JsonValue, model: type[ModelT], *, source: str) -> ModelT:
@@ -79,15 +82,13 @@ def refuse_beside_file(context: typer.Context, *taken: str) -> None:
         raise _build_bad_input_error(message)
 
 
-def validate_input(
-    data: JsonValue, model: type[ModelT], *, source: str, document: parsing.Document | None
-) -> ModelT:
+def validate_input(data: JsonValue, model: type[ModelT], *, source: str, document: Document | None) -> ModelT:
     """Like `validate_workflow_input`, and name the line of each problem if the value comes from `document`."""
     typed = TypedInput(document)
     try:
-        parsing.reject_lone_surrogates(data)
+        reject_lone_surrogates(data)
         instance = typed.validate(model, data)
-    except parsing.Unreadable as error:
+    except Unreadable as error:
         raise _build_bad_input_error(f"{source}: {error}.") from None
     except ValidationError as error:
         errors = error.errors(include_url=False)
@@ -98,17 +99,15 @@ def validate_input(
         omitted = len(errors) - _MAX_ERRORS_PRINTED
         more = f"\n  … and {omitted} more" if omitted > 0 else ""
         raise _build_bad_input_error(f"{source} is invalid:\n{problems}{more}") from None
-    for placeholder in parsing.placeholders(data):
+    for placeholder in placeholders(data):
         field = ".".join(map(str, placeholder.place))
         text = escape_control_characters(placeholder.written)
         typer.echo(f"Note: {field} contains {text}, which is used literally, not substituted.", err=True)
     return instance
 
 
-def _format_input_error(
-    model: type[BaseModel], error: ErrorDetails, document: parsing.Document | None
-) -> str:
-    problem = parsing.explain_validation_error(model, error)
+def _format_input_error(model: type[BaseModel], error: ErrorDetails, document: Document | None) -> str:
+    problem = explain_validation_error(model, error)
     message = escape_control_characters(problem.about(".".join(map(str, error["loc"]))))
     line = document.places.lines.get(error["loc"]) if document else None
     return f"{message}{f' (line {line})' if line else ''}{f'. {problem.remedy}' if problem.remedy else ''}"

@@ -63,6 +63,14 @@ directories on its command line does not get the client's roots.
 irreversible calls wait for an operator's approval. If a step ignores a field of a call, such as a misspelt one, a
 further text block in the response names that field.
 
+**The backend** syncs every commit to disk and has no Web UI. If it is killed, an open client or the next command starts
+it again. `rescind doctor` and `rescind ledger` do not use it, and it ignores `RESCIND_KEYS`.
+
+It purges expired changes when it starts and then every hour, but never an unresolved or unfinished one. Temporal keeps
+its histories for the same period, but for at least an hour and at most 30 days. A server's folder in `upstreams/` is
+deleted once its changes are purged and no proxy has used it within the retention. With your own Temporal and
+PostgreSQL, delete that folder yourself.
+
 **Configuring the backend.** Set the backend's environment variables under `env` in the server's entry in your MCP
 client's configuration. If you move the data folder with `RESCIND_MCP_DIRECTORY`, set that variable in your shell too,
 so that `rescind undo` finds the folder.

@@ -9,8 +9,10 @@ from typing import TypeVar
 from pydantic import BaseModel, JsonValue, ValidationError
 from pydantic_core import ErrorDetails, to_json
 
-from rescind import parsing
 from rescind._core.protocol._payloads import MAX_PAYLOAD_BYTES
+from rescind.parsing._document import deeper_than
+from rescind.parsing._error_messages import explain_validation_error, format_input_value
+from rescind.parsing._suggestions import Nearest
 from rescind.parsing._typed_input import TypedInput
 from rescind.plans._plan import (
     MAX_STEPS,
@@ -54,7 +56,7 @@ class ParsedPlan:
 def parse_plan(data: JsonValue, typed: TypedInput) -> ParsedPlan:
     """Parse a plan. Input that exceeds the size or depth limit is rejected without further checks."""
     parsed = ParsedPlan(problems=list(_check_plan_limits(data)), typed=typed)
-    suggest = parsing.Nearest()
+    suggest = Nearest()
     if parsed.problems:
         return parsed
     if not isinstance(data, dict):
@@ -77,11 +79,11 @@ def _missing_steps_problem(steps: JsonValue) -> Problem:
     if steps is None or steps == []:
         return _malformed_problem(("steps",), "the plan has no steps", "Add at least one step")
     remedy = "Use a list: start each step with '- ' in YAML, or enclose the steps in [ ] in JSON"
-    return _malformed_problem(("steps",), f"steps is {parsing.format_input_value(steps)}", remedy)
+    return _malformed_problem(("steps",), f"steps is {format_input_value(steps)}", remedy)
 
 
 def _check_plan_limits(data: JsonValue) -> Iterator[Problem]:
-    if parsing.deeper_than(data, MAX_PLAN_DEPTH):
+    if deeper_than(data, MAX_PLAN_DEPTH):
         yield _too_large_problem(
             (), f"the plan is nested more than {MAX_PLAN_DEPTH} levels deep", "Reduce the nesting"
         )
@@ -103,7 +105,7 @@ def _measure_json_bytes(data: JsonValue) -> int | None:
 
 
 def _parse_model(
-    model: type[ModelT], data: JsonValue, path: ValuePath, parsed: ParsedPlan, suggest: parsing.Nearest
+    model: type[ModelT], data: JsonValue, path: ValuePath, parsed: ParsedPlan, suggest: Nearest
 ) -> ModelT | None:
     try:
         return parsed.typed.validate(model, data, path, _DURATION_FIELDS)
@@ -113,11 +115,9 @@ def _parse_model(
         return None
 
 
-def _field_problem(
-    model: type[BaseModel], error: ErrorDetails, path: ValuePath, suggest: parsing.Nearest
-) -> Problem:
+def _field_problem(model: type[BaseModel], error: ErrorDetails, path: ValuePath, suggest: Nearest) -> Problem:
     location: ValuePath = tuple(item for item in error["loc"] if item not in ("retry", "substitute", "skip"))
-    explanation = parsing.explain_validation_error(Plan if model is PlanOptions else model, error, suggest)
+    explanation = explain_validation_error(Plan if model is PlanOptions else model, error, suggest)
     name = str(location[-1]) if location else ""
     remedy = explanation.remedy or "Correct the value"
     return _malformed_problem((*path, *location), explanation.about(name), remedy)

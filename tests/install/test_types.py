@@ -20,7 +20,7 @@ from temporalio import activity
 from temporalio.client import WorkflowHandle
 
 from rescind import Call, Receipt, Request, Restoration, Result, Saga, SagaReport, Tool, get_saga_report
-from rescind.ledger import Ledger, SagaView
+from rescind.ledger import install
 from rescind.recovery import Sweeping
 
 
@@ -45,12 +45,12 @@ async def delete(receipt: Receipt[Item, Created]) -> Restoration:
 CREATE = Tool(name="shop.create", description="Create.", forward=create, compensate=delete, is_reversible=True)
 
 
-async def use(saga: Saga, ledger: Ledger, handle: WorkflowHandle[object, None]) -> None:
+async def use(saga: Saga, handle: WorkflowHandle[object, None]) -> None:
     assert_type(await saga.step(CREATE, Item(name="a")), Created)
     assert_type(await get_saga_report(handle), SagaReport | None)
-    assert_type(await ledger.show("saga"), SagaView | None)
+    assert_type(install("dbname=shop"), int)
     await saga.step(CREATE, "a")  # wrong
-    await ledger.show(17)  # wrong
+    install(17)  # wrong
     Sweeping(limit="all")  # wrong
 """
 WRONG_LINES = {("saga.py", n) for n, line in enumerate(SAGA.splitlines(), 1) if line.endswith("# wrong")}

@@ -2,8 +2,6 @@
 
 Each method calls one SQL function with positional arguments. The results are decoded into the dataclasses below by
 field name, and `RestoredStep` is read by field name in `ledger/failover.sql`, so a rename must change both sides.
-
-`RestoreCalls` is a base class of the public `Ledger`, so the names and parameters of its methods must stay.
 """
 
 import asyncio

@@ -23,7 +23,7 @@ class KeyedDigests:
     """
 
     def __init__(self, ledger: LedgerConnection) -> None:
-        self._encryption = ledger._encryption  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]  # (a new method of `Ledger` would be public)
+        self._encryption = ledger._encryption  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]  # (the same package)
         self._call_function = ledger._call_function  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]  # (likewise)
 
     async def match_approval_digest(self, effect_key: str, digest: str) -> str:

@@ -70,7 +70,7 @@ class StepProgress:
 
 
 class ForwardSagas:
-    """The calls about sagas past their pivot. They are internal, whereas every method of `Ledger` is public."""
+    """The calls about sagas past their pivot."""
 
     def __init__(self, ledger: LedgerConnection) -> None:
         self._call = ledger._call_for_value  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]  # (same package)

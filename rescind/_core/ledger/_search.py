@@ -98,7 +98,7 @@ class UnresolvedCount:
 
 
 class SagaSearch:
-    """Searches the ledger for the commands and the console. It is internal, whereas methods of `Ledger` are public."""
+    """Searches the ledger for the commands and the console."""
 
     def __init__(self, ledger: LedgerConnection) -> None:
         self._call = ledger._call_for_value  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]  # (same package)

@@ -93,7 +93,7 @@ class Difference:
 
 @dataclass(slots=True)
 class Verified:
-    """The result of `Ledger.verify`: counts of the sagas, effects and journal entries checked, and any differences."""
+    """The result of a verification: counts of the sagas, effects and journal entries checked, and any differences."""
 
     sagas: int = 0
     effects: int = 0

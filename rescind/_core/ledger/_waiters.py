@@ -38,7 +38,7 @@ class SweepNote:
 
 
 class WaitingSagas:
-    """The calls for waiters and the sweeper's notes. They are internal, whereas every method of `Ledger` is public."""
+    """The calls for waiters and the sweeper's notes."""
 
     def __init__(self, ledger: LedgerConnection) -> None:
         self._call = ledger._call_for_value  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]  # (same package)
