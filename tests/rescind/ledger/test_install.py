@@ -47,7 +47,7 @@ def test_ledger_of_a_newer_version(empty_dsn: str) -> None:
 @pytest.mark.ci
 def test_install_command_succeeds_or_exits_4_on_wrong_address(empty_dsn: str, unreachable_dsn: str) -> None:
     """An operator installs with one command, and a wrong address is a message with exit code 4."""
-    command = [sys.executable, "-m", "rescind.ledger", "install", "--dsn"]
+    command = [sys.executable, "-m", "rescind", "ledger", "install", "--dsn"]
     worker = ["--worker", "orders_worker"]
     done = subprocess.run([*command, empty_dsn, *worker], check=True, capture_output=True, text=True)
     assert done.stdout == (
