@@ -11,6 +11,7 @@ import pytest
 import typer.main
 
 import rescind
+from docs._ext.api_list import is_internal_member
 from rescind import Saga, SagaReport, Tool, testing, undoable
 from rescind._core.contract._activity_checks import list_option_names
 from rescind._core.protocol._report import Record
@@ -20,7 +21,6 @@ from rescind_dev import _pytest_plugin
 from tests.docs.pages import text
 
 API, CLI = text("docs/api.md"), text("docs/cli.md")
-INTERNAL = re.compile(r"Called by the plugin\.")
 OPTION = re.compile(r"^- `(\w+)`(?: \(`([^`]+)`\))?", re.MULTILINE)
 
 
@@ -89,7 +89,7 @@ def test_methods_and_functions_have_the_listed_parameters() -> None:
     members = {
         name
         for name, member in vars(Saga).items()
-        if not (name.startswith("_") or INTERNAL.search(member.__doc__))
+        if not (name.startswith("_") or is_internal_member(member))
     }
     calls = re.findall(r"`(?:await )?(\w+\(.*?\))`", methods)
     assert {call.partition("(")[0] for call in calls} == members
