@@ -13,8 +13,8 @@ import rescind
 
 ROOT = Path(rescind.__file__).parents[1]
 PACKAGES = ("rescind", "rescind_dev", "activities", "workflows", "embedded")
-PROGRAMS = ("starter", "starter_business", "worker", "command_line", "demo")
-"""The other packages and modules that a release has had in the root. `benchmarks` is only run, never imported."""
+PROGRAMS = ("starter", "worker", "command_line", "demo")
+"""The other packages and modules in the root. `benchmarks` is only run, never imported."""
 
 
 @cache

@@ -9,7 +9,7 @@ from tests.compat.released.sentences import snapshot_sentences
 
 
 def test_sentences_of_the_last_release_are_unchanged() -> None:
-    """`test_inventory.py` compares all stored names of every release, which is too slow for `make test`."""
+    """`test_stored_names.py` compares all stored names of every release, which is too slow for `make test`."""
     released = load_snapshot(f"{list_releases('stored_names.json')[-1]}/stored_names.json")["sentences"]
     current = snapshot_sentences()
     assert set(released["others"]) <= set(current["others"])  # This failure names the sentence.

@@ -13,7 +13,7 @@ from temporalio.client import Client, WorkflowFailureError
 from rescind.ledger import Ledger, install
 from rescind.sql import marker_table_ddl
 from rescind.testing import own_temporal
-from tests.compat.released.interfaces import run_json_command
+from tests.compat.released.json_commands import run_json_command
 from tests.compat.released.samples import (
     TEST_KEYS,
     dump_database,
@@ -97,7 +97,7 @@ class PantrySession:
                 "show disputed",
             ):
                 self.commands[command] = await asyncio.to_thread(
-                    run_json_command, "rescind", *command.split(), "--json", env=self.environment
+                    run_json_command, *command.split(), "--json", env=self.environment
                 )
 
     async def _find_key(self) -> str:

@@ -14,7 +14,7 @@ from temporalio.service import RPCError
 
 from rescind.ledger import Ledger, install
 from rescind.testing import own_temporal
-from tests.compat.released.interfaces import run_json_command
+from tests.compat.released.json_commands import run_json_command
 from tests.compat.released.samples import TEST_KEYS, save_histories, save_ledger, write_compressed
 from tests.compat.released.samples.workshop import QUEUE, SHELVES, VERSION, Job, run_workshop
 from tests.compat.released.workers import Handle, create_environment, wait_for_approval_request
@@ -57,7 +57,7 @@ class WorkshopSession:
 
     async def _run_command(self, command: str) -> None:
         self.commands[command] = await asyncio.to_thread(
-            run_json_command, "rescind", *command.split(), "--json", env=self.environment
+            run_json_command, *command.split(), "--json", env=self.environment
         )
 
     async def _run_decisions(self, client: Client, ledger: Ledger) -> None:

@@ -13,7 +13,7 @@ from temporalio.client import Client
 
 from rescind.testing import own_temporal
 from tests.compat.discovery import ROOT
-from tests.compat.released.interfaces import run_json_command
+from tests.compat.released.json_commands import run_json_command
 from tests.compat.released.samples import save_histories, save_ledger
 from tests.compat.released.samples.ferry import read_log
 from tests.compat.released.workers import Handle, create_environment, run_worker
@@ -81,7 +81,7 @@ class FileSession(ABC):
         """Run each command with the prefix of the workflow IDs in place of `{}`."""
         for command in commands:
             self.commands[command.format("")] = await asyncio.to_thread(
-                run_json_command, "rescind", *command.format(prefix).split(), "--json", env=self.environment
+                run_json_command, *command.format(prefix).split(), "--json", env=self.environment
             )
 
     async def _wait_for_alerts(self, *names: str) -> None:

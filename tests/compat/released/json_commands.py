@@ -1,26 +1,15 @@
 """Describe the JSON that a command prints for stored sagas."""
 
-import importlib
 import json
 from typing import Any
 
-import typer
 from typer.testing import CliRunner
 
-_PROGRAMS = {
-    "rescind": "rescind.cli._app",
-    "starter.py": "starter",
-}
+from rescind.cli._app import app
 
 
-def _load_app(program: str) -> typer.Typer:
-    names = vars(importlib.import_module(_PROGRAMS[program]))
-    return names.get("app") or next(value for value in names.values() if isinstance(value, typer.Typer))
-
-
-def run_json_command(program: str, *arguments: str, **options: Any) -> dict[str, Any]:
-    """Run a command in this process, and return its exit code and the paths of its JSON fields."""
-    app = _load_app(program)
+def run_json_command(*arguments: str, **options: Any) -> dict[str, Any]:
+    """Run a `rescind` command in this process, and return its exit code and the paths of its JSON fields."""
     result = CliRunner().invoke(app, arguments, **options)
     assert result.stdout, (result.exception, result.output)
     exit_code = getattr(result.exception, "code", result.exit_code)
