@@ -12,7 +12,7 @@ from rescind import Tool
 
 _API = tomllib.loads((Path(__file__).parents[1] / "api.toml").read_text(encoding="utf-8"))
 NAMES_BY_MODULE: dict[str, list[str]] = _API["modules"]
-WITHOUT_METHODS: list[str] = _API["without_methods"]
+ONLY_METHODS: dict[str, list[str]] = _API["only_methods"]
 
 
 def is_internal_member(member: object) -> bool:

@@ -240,6 +240,9 @@ def purge_ledger(
     The command does not check that a saga was exported, so run `export` first,
     with the same date in --older-than.
 
+    To export and purge from a Python program, use the methods `export` and
+    `purge` of `rescind.ledger.Ledger`.
+
     Exit codes: 0 done; 2 invalid input; 4 ledger unreachable or unusable, or the
     role may not purge.
     """

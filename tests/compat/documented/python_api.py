@@ -12,7 +12,7 @@ from typing import Any
 
 from pydantic import BaseModel
 
-from docs._ext.api_list import NAMES_BY_MODULE, WITHOUT_METHODS, is_internal_member, read_constant_docstring
+from docs._ext.api_list import NAMES_BY_MODULE, ONLY_METHODS, is_internal_member, read_constant_docstring
 from tests.compat.discovery import is_product_class
 
 
@@ -67,7 +67,7 @@ def _has_attribute(cls: type, name: str) -> bool:
 def list_methods(path: str) -> dict[str, Any]:
     """Return the function behind each public method and property of a listed class."""
     cls = load_api()[path]
-    if path in WITHOUT_METHODS or not is_product_class(cls):
+    if not is_product_class(cls):
         return {}
     bases = filter(is_product_class, reversed(cls.__mro__))
     functions = {name: _unwrap_member(member) for base in bases for name, member in vars(base).items()}
@@ -75,6 +75,7 @@ def list_methods(path: str) -> dict[str, Any]:
         name: function
         for name, function in functions.items()
         if inspect.isfunction(function)
+        and name in ONLY_METHODS.get(path, functions)
         and not name.startswith(("_", "model_"))
         and not is_internal_member(function)
     }
