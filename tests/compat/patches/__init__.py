@@ -1,4 +1,4 @@
-"""One recorded history for each patch ID, containing that patch's marker.
+"""One recorded history for each patch ID, containing that patch's marker. `before/` has those without it.
 
 The files are compressed because two patches apply only to megabytes of requests or to 500 concurrent steps.
 

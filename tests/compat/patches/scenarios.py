@@ -7,6 +7,9 @@ from temporalio import activity, workflow
 
 from rescind import Call, Receipt, Request, Restoration, Result, Risk, Saga, SagaRefused, StepFailed, Tool
 
+with workflow.unsafe.imports_passed_through():
+    from tests.compat.patches.before.stage import keep_known
+
 
 class Write(Request):
     """The text `oversized` makes the step fail after it took effect."""
@@ -42,8 +45,7 @@ WRITE = Tool(
     forward=write,
     compensate=erase,
     is_reversible=True,
-    loses_if=("text", "overwrite"),
-    quick=True,
+    **keep_known(Tool, loses_if=("text", "overwrite"), quick=True),
 )
 PUBLISH = Tool(
     name="notes.publish", description="Publish a note, irreversibly.", forward=publish, risk=Risk.HIGH

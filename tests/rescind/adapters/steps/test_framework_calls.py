@@ -21,7 +21,6 @@ from temporalio.langgraph import LangGraphPlugin, graph
 from rescind import Saga, undoable
 from rescind.agents.langgraph import add_tools
 from tests.compat.patches.scenario_framework_reads import ModelInput
-from tests.compat.patches.test_patches import FOLDER, replay
 from tests.rescind.adapters.steps.app import SECOND, call, in_saga, retries
 from tests.rescind.adapters.steps.test_rejected import Tenants, insert
 
@@ -47,10 +46,6 @@ async def test_name_is_a_read_only_with_a_type_of_the_framework(app, name):
     async with app.serve(run):
         assert await app.run(list_untracked_calls(lambda: call(run, ModelInput()))) == []
         assert await app.run(list_untracked_calls(lambda: call(run, {}))) == [name]
-
-
-async def test_history_in_which_a_model_request_was_rejected_replays():
-    await replay("rescind-framework-reads", FOLDER / "before")
 
 
 async def test_stream_handler_of_pydantic_ai_is_not_a_write(app):
