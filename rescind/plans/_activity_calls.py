@@ -11,8 +11,8 @@ from typing import cast
 from pydantic import BaseModel, JsonValue, ValidationError
 from pydantic_core import ErrorDetails, InitErrorDetails
 
+from rescind._core.compat._argument_rules import ArgumentRules
 from rescind._core.contract._tool import AnyTool
-from rescind._core.saga._argument_rules import ArgumentRules
 from rescind.parsing import Document
 from rescind.parsing._activity_arguments import locate_error
 from rescind.parsing._error_messages import find_schemas_at

@@ -1,4 +1,4 @@
-"""Finds the step that a call of a 0.3.0 run undoes. The run makes the call as written unless it gets a step.
+"""Finds the step that a call undoes for `_legacy_compensation.py`. Without a step, the call runs as written.
 
 Delete it together with `Patch.EXACT_COMPENSATION`.
 """

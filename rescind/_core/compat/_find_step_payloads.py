@@ -1,4 +1,4 @@
-"""The input and definition of the activity with which a run of 0.3.0 finds the step that its own call undoes.
+"""The input and definition of the activity with which `_legacy_compensation.py` finds the step that a call undoes.
 
 Delete it together with `Patch.EXACT_COMPENSATION`.
 """
@@ -10,7 +10,7 @@ from rescind._core.protocol._saga_activities import COMPENSATED_STATES, MatchedS
 
 
 class FindCompensatedStepInput(SagaRef):
-    """Requests the newest step of an earlier run or a child saga that `call` compensates. Sent by runs of 0.3.0.
+    """Requests the newest step of an earlier run or a child saga that `call` compensates.
 
     Attributes:
         call: The workflow's call.

@@ -1,6 +1,6 @@
-"""How 0.3.0 recognized Rescind's own calls: by the types of their arguments.
+"""How a run without `Patch.EXPLICIT_INTERNAL_CALLS` recognizes Rescind's own calls: by the types of their arguments.
 
-Delete it together with `Patch.EXPLICIT_INTERNAL_CALLS`.
+Delete it together with that patch.
 """
 
 from collections.abc import Sequence
@@ -13,10 +13,10 @@ from rescind._core.saga._registry import find_registry, find_unkeyed_block
 
 
 def depends_on_argument_types(name: str, args: Sequence[object], queue: str) -> bool:
-    """Return whether the application's call runs differently if it is taken for Rescind's, as it was in 0.3.0."""
+    """Return whether the application's call runs differently if it is taken for Rescind's."""
     if not any(_has_internal_type(arg) for arg in args):
         return False
-    # Any other call runs unchanged either way. It gets no marker, which a worker of 0.3.0 could not replay.
+    # Any other call runs unchanged either way. Histories have no marker for it.
     unkeyed = find_unkeyed_block()
     is_in_saga = bool(enclosing_blocks.get() or (unkeyed and not unkeyed.has_exited))
     declaration = UNDOABLE_ACTIVITIES.get(name) or find_remote_declaration(None, name, queue)

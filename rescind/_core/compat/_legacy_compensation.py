@@ -1,4 +1,4 @@
-"""How 0.3.0 recognized a workflow's own call to a compensation. Frozen: only its runs use this, so that they replay.
+"""How a run without `Patch.EXACT_COMPENSATION` recognizes a workflow's own call to a compensation.
 
 `saga/_outbound.py` offers a call to `LegacyCompensationCalls.start` if `own_undo/_compensation_calls.py` has not taken
 it. If the call has the arguments of a step's undo, it claims that step and becomes its undo, or is skipped if the saga

@@ -1,13 +1,14 @@
 """Alerts an operator if a final commit keeps steps that the workflow may have expected to be undone.
 
-Up to 0.5.0, a final commit took effect only when its block exited, so a later `rollback()` or error in the block still
-undid the saga. Code that relies on that, for example to refund a guest who withdrew, must not silently keep the steps.
+Without `Patch.HOLD_FINAL_COMMIT`, a final commit takes effect only when its block exits, so a later `rollback()` or
+error in the block still undoes the saga. Code that relies on that, for example to refund a guest who withdrew, must not
+silently keep the steps.
 
 | In the block, after the commit | An operator is alerted |
 |---|---|
 | `rollback()` | Yes, unless another task calls it after `commit(final=True)`, as a late cancellation request does |
 | Its rejection ends the block or the workflow | Yes |
-| Any other error, or a cancellation | Only if the history shows a commit under the earlier rule |
+| Any other error, or a cancellation | Only if the history shows a commit without the patch |
 
 If this commit `is_from_old_release`, every event in the table alerts, without those exceptions.
 
@@ -46,7 +47,7 @@ class KeptCommitAlert:
     Attributes:
         is_declared_final: Whether the workflow passed `final=True`, which a saga with a key need not do.
             `Saga.commit` sets it.
-        is_from_old_release: Whether the block continued after this commit on 0.5.0 or earlier.
+        is_from_old_release: Whether the block continued after this commit without the patch.
             `SagaBlock.hold_commit` sets it.
     """
 

@@ -34,13 +34,13 @@ from weakref import WeakKeyDictionary, ref
 from pydantic import BaseModel
 from temporalio import workflow
 
+from rescind._core.compat._argument_rules import ArgumentRules
 from rescind._core.contract._errors import SagaRefused
 from rescind._core.contract._serialization import dump_request
 from rescind._core.contract._tool import AnyTool
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.protocol._states import RecordState
 from rescind._core.saga._agent_frameworks import model_request_counts
-from rescind._core.saga._argument_rules import ArgumentRules
 from rescind._core.saga._concurrency import is_workflow_cancelled
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._state import SagaContext
