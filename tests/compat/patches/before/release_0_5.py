@@ -37,12 +37,31 @@ class UndoFinalCommit:
             await saga.rollback()
 
 
+@workflow.defn(sandboxed=False)
+class CommitTwice:
+    """A plain commit replaces a final one, or a final one follows the block."""
+
+    @workflow.run
+    async def run(self, name: str) -> None:
+        async with Saga() as saga:
+            await saga.step(WRITE, Write())
+            if name.endswith(".replaced"):
+                await saga.commit(final=True)
+            await saga.commit()
+        if name.endswith(".after-block"):
+            await saga.commit(final=True)
+        async with Saga() as second:  # it is rejected unless the first saga's commit is final
+            await second.step(WRITE, Write())
+
+
 TOOLS = [*scenarios.TOOLS, *scenario_after_commit.TOOLS]
 ACTIVITIES = [post_parcel, *scenario_after_commit.ACTIVITIES, *scenario_quick_calls.ACTIVITIES]
 SCENARIOS = {
     "rescind-approves-by-any-name": Scenario(PostApprovedParcel, terminate_after("TIMER_STARTED")),
     "rescind-holds-final-commit": Scenario(scenario_after_commit.ShipAfterCommit),
+    "rescind-holds-final-commit.after-block": Scenario(CommitTwice),
     "rescind-holds-final-commit.error": Scenario(UndoFinalCommit),
+    "rescind-holds-final-commit.replaced": Scenario(CommitTwice),
     "rescind-holds-final-commit.rollback": Scenario(UndoFinalCommit),
     "rescind-quick-calls": Scenario(scenario_quick_calls.TagLocally, plugin={"quick_steps": True}),
     "rescind-reports-late-calls": Scenario(scenario_after_commit.ShipAfterRollback),

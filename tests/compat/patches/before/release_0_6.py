@@ -147,6 +147,18 @@ class PostKeyedParcel:
 
 
 @workflow.defn(sandboxed=False)
+class RepeatPivotSaga:
+    """Its second saga is rejected, because the first never called its pivot and so has a plain commit."""
+
+    @workflow.run
+    async def run(self, _name: str) -> None:
+        for _ in range(2):
+            async with Saga(pivot=post_parcel) as saga:
+                await saga.step(WRITE, Write())
+                await saga.commit()
+
+
+@workflow.defn(sandboxed=False)
 class DebitPendingPivot:
     """The first lookup reports its pivot as pending."""
 
@@ -196,6 +208,7 @@ ACTIVITIES = [post_parcel, debit_slowly, *scenario_framework_reads.ACTIVITIES]
 SCENARIOS = {
     "rescind-allows-one-attempt": Scenario(PostParcel, start={"retry_policy": ONCE}),
     "rescind-allows-pivot-with-key": Scenario(PostKeyedParcel),
+    "rescind-allows-pivot-with-key.second-saga": Scenario(RepeatPivotSaga),
     "rescind-awaits-pending-steps": Scenario(DebitPendingPivot, is_mixed=True),
     "rescind-awaits-pending-steps.reconciliation": Scenario(
         DebitPendingPivot, _terminate_reconciliation, is_mixed=True, plugin={"alerts": [Pager()]}
