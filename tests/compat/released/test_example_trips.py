@@ -53,7 +53,9 @@ async def test_trips_of_a_killed_released_worker_are_finished_rolled_back_or_res
     environment = create_environment(server, uuid.uuid4().hex, address, client.namespace)
     business = Business(client, sandbox, "trips", "")
     kept, undone, reset = old = [new_trip("Grand").model_copy(update={"version": version}) for _ in range(3)]
-    assert ("version" in kept.model_dump()) is (version == 2)
+    unknown_fields = (
+        {"payment"} if version == 2 else {"payment", "version"}
+    )  # to the oldest of these releases
     new = new_trip("Grand", blind=("Plaza",))
     earlier_calls = len(await sandbox.calls("hotels.book"))
 
@@ -63,7 +65,8 @@ async def test_trips_of_a_killed_released_worker_are_finished_rolled_back_or_res
     await sandbox.inject_fault("hotels.book", "hang_after", calls=None)
     released = environment | {"APPLICATION": str(FOLDER / release / "application.zip")}
     async with run_worker("trips.py", "trips", released, FOLDER / f"rescind-{release}.zip", tmp_path):
-        finishing, failing, resetting = [await business.start("BookTrip", trip.model_dump()) for trip in old]
+        inputs = [trip.model_dump(exclude=unknown_fields) for trip in old]
+        finishing, failing, resetting = [await business.start("BookTrip", each) for each in inputs]
         await until(have_all_called_the_hotel)
     resetting = await Sagas(client, None, "trips").reset(resetting, before_activity=1)
     await sandbox.clear_faults()
