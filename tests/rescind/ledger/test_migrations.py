@@ -158,6 +158,33 @@ def test_incomplete_ledger_of_the_same_version_is_completed(dsn: str, fresh: dic
     assert list_differences(describe_schema(dsn), fresh) == []
 
 
+def test_current_ledger_with_another_checksum_is_installed_again(dsn: str, fresh: dict[str, str]) -> None:
+    """Each later edit of a script, and the next version, runs this version's migration once more."""
+    install_with_shared_roles(dsn)
+    run_sql(dsn, "update installed set checksum = 'another'")
+    install(dsn)
+    assert list_differences(describe_schema(dsn), fresh) == []
+
+
+def test_upgrade_keeps_the_functions_that_the_previous_releases_workers_call(dsn: str) -> None:
+    def list_functions() -> set[str]:
+        with psycopg.connect(dsn) as connection:
+            rows = connection.execute(
+                "select oid::regprocedure::text from pg_proc where pronamespace = 'rescind'::regnamespace"
+                " and has_function_privilege('rescind_worker', oid, 'execute')"
+            )
+            return {re.sub(r"rescind\.|\s", "", name).replace("integer", "int") for (name,) in rows}
+
+    restore_release(dsn, PREVIOUS_RELEASE)
+    before = list_functions()
+    install(dsn)
+    migration = next(text for name, text in load_sql_scripts().items() if "old_workers" in name)
+    dropped = re.sub(r"rescind\.|\s", "", migration).replace("float8", "doubleprecision")
+    dropped = dropped.replace("timestamptz", "timestampwithtimezone")
+    assert before
+    assert [name for name in before - list_functions() if name not in dropped] == []
+
+
 def test_upgrade_from_0_5_0_rebuilds_no_table_or_index(dsn: str) -> None:
     """Workers wait for the installation, so its duration must not grow with the ledger."""
 
