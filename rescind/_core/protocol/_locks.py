@@ -74,16 +74,32 @@ class LockRequest(SagaRef):
 
 
 class OnceInput(SagaRef):
-    """The input of the check for `Saga(once=True)`. `timeout` limits the wait for a predecessor, in seconds."""
+    """The input of the check for `Saga(once=...)`.
+
+    Attributes:
+        timeout: Limits the wait for a predecessor, in seconds.
+        once: The saga's option. None asks only about the earlier attempts of a retried workflow, and False about
+            nothing. A worker that does not know this field answers as for True.
+    """
 
     timeout: float = DEFAULT_LOCK_TIMEOUT.total_seconds()
+    once: bool | None = True
 
 
 class OnceResult(FrozenModel):
-    """The earlier sagas that forbid a repetition. `reason` is None if they have completed."""
+    """The earlier sagas that forbid a repetition.
+
+    Attributes:
+        sagas: Their IDs.
+        reason: Why they forbid it, or None if they have completed or `is_undecided` is set.
+        is_of_retry: Whether the worker has answered for a `once` other than True.
+        is_undecided: Whether they are an earlier attempt's, and were neither committed nor rolled back in time.
+    """
 
     sagas: list[str]
     reason: str | None = None
+    is_of_retry: bool = False
+    is_undecided: bool = False
 
 
 WAIT_FOR_LOCKS_ACTIVITY: ActivitySpec[LockRequest, None] = ActivitySpec(

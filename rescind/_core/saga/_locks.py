@@ -1,7 +1,7 @@
 """The workflow side of isolation: declared locks, steps that must wait for another saga, and `once`.
 
-Taking the locks of `Saga(locks=...)` costs one activity, and so does the check for `once`. A workflow that entered its
-block before `locks` was added takes the locks at its next step.
+Taking the locks of `Saga(locks=...)` costs one activity, and so does the check for `once=True` or in a workflow
+retry. A workflow that entered its block before `locks` was added takes the locks at its next step.
 
 A lock covers every name below its own, down to 32 levels. A name that is given as a tuple takes each value literally.
 Empty levels, `.` and a final `*` are ignored, and there are no other wildcards.
@@ -15,7 +15,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from datetime import datetime, timedelta
 from itertools import pairwise
-from typing import TypeVar, cast
+from typing import Literal, TypeVar, cast
 
 from pydantic_core import to_json
 from temporalio import workflow
@@ -23,8 +23,10 @@ from temporalio.exceptions import ActivityError, ApplicationError, is_cancelled_
 from temporalio.worker import StartChildWorkflowInput
 from temporalio.workflow import ActivityHandle
 
+from rescind._core._timings import TIMINGS
 from rescind._core.contract._errors import SagaRefused, StepFailed, get_cause_message, raise_if_taken_over
 from rescind._core.protocol import _locks
+from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._report import Record
 from rescind._core.saga._concurrency import is_workflow_cancelled
 from rescind._core.saga._labels import build_labels
@@ -168,13 +170,70 @@ def _start_wait(
     return start_internal_activity(_locks.WAIT_FOR_LOCKS_ACTIVITY, request, f"{requester}/wait", summary)
 
 
+def may_follow_failed_attempt(context: SagaContext) -> bool:
+    """Return whether this run is a workflow retry, or may continue one.
+
+    Continue-as-new resets the attempt's number, but passes on the `execution` of the sagas' IDs.
+    """
+    info = workflow.info()
+    if info.attempt > 1:
+        return True
+    can_retry = info.retry_policy is not None and info.retry_policy.maximum_attempts != 1
+    return can_retry and not info.cron_schedule and bool(parse_saga_id(context.saga).execution)
+
+
+def _start_once_check(context: SagaContext, *, once: bool | None) -> ActivityHandle[_locks.OnceResult]:
+    params = _locks.OnceInput(
+        saga=context.saga, epoch=context.epoch, timeout=context.lock_timeout.total_seconds(), once=once
+    )
+    spec = _locks.CHECK_ONCE_ACTIVITY
+    timeout = spec.start_to_close + timedelta(seconds=TIMINGS.history_read_seconds if once is None else 0)
+    summary = "check for a completed saga"
+    return start_internal_activity(spec, params, "done-before", summary, start_to_close=timeout)
+
+
+async def require_no_earlier_commit(context: SagaContext, *, once: Literal[False] | None) -> None:
+    """Raise `SagaRefused` if an earlier attempt of this workflow has committed a saga with the same key.
+
+    `once=False` runs the activity too, which then finds nothing. So a replay does not depend on that option, whether it
+    is added later or is the value of a `workflow.patched`.
+    """
+    earlier = await _start_once_check(context, once=once)
+    if not earlier.is_of_retry:
+        earlier = _select_own_attempts(context, earlier, once=once)
+    if earlier.is_undecided:  # a later attempt may be allowed to run the saga, so this is no refusal
+        raise ApplicationError(
+            f"the saga {earlier.sagas[0]} of an earlier attempt is neither committed nor undone yet, and lock_timeout "
+            "has passed. Nothing was done. Check `rescind unresolved` if the workflow's next attempt fails too",
+            type="LockUnavailable",
+        )
+    if earlier.sagas:
+        raise SagaRefused(
+            earlier.reason
+            or f"an earlier attempt of this workflow has committed the saga {earlier.sagas[0]}. Its steps stay, and "
+            "nothing was done again. Catch SagaRefused to go on with the remaining work, or pass once=False if every "
+            "attempt should run the saga"
+        )
+
+
+def _select_own_attempts(
+    context: SagaContext, earlier: _locks.OnceResult, *, once: Literal[False] | None
+) -> _locks.OnceResult:
+    """Narrow the answer of a worker that has answered as for `once=True` to the commits of this start.
+
+    Nothing in that answer separates the firings of a cron schedule, so those are not refused.
+    """
+    info = workflow.info()
+    if earlier.reason or once is False or info.cron_schedule or info.attempt == 1:
+        return _locks.OnceResult(sagas=[])
+    first_run_id = parse_saga_id(context.saga).first_run_id
+    own = [saga for saga in earlier.sagas if parse_saga_id(saga).first_run_id == first_run_id]
+    return _locks.OnceResult(sagas=own)
+
+
 async def require_first_execution(context: SagaContext) -> None:
     """Wait for earlier sagas with this workflow ID and key, and raise `SagaRefused` if effects remain."""
-    params = _locks.OnceInput(
-        saga=context.saga, epoch=context.epoch, timeout=context.lock_timeout.total_seconds()
-    )
-    summary = "check for a completed saga"
-    earlier = await start_internal_activity(_locks.CHECK_ONCE_ACTIVITY, params, "done-before", summary)
+    earlier = await _start_once_check(context, once=True)
     if earlier.sagas:
         raise SagaRefused(
             earlier.reason
