@@ -279,6 +279,8 @@ async def _run_seal(context: SagaContext, activity_id: str, *, final: bool) -> E
     keys = context.get_applied_keys()
     context.set_headline("done")
     context.keeps_locks = not context.starting_steps.has_block_exited
+    info = workflow.info()
+    was_reset = info.run_id != info.original_execution_run_id
     params = SealInput(
         saga=context.saga,
         epoch=context.epoch,
@@ -289,6 +291,7 @@ async def _run_seal(context: SagaContext, activity_id: str, *, final: bool) -> E
         keeps_locks=context.keeps_locks,
         is_provisional=context.final and not final,
         reference=context.reference,
+        original_run_id=info.original_execution_run_id if was_reset else None,
     )
     context.closed = True
     summary = f"done: {len(keys)} steps applied"

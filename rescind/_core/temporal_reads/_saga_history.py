@@ -38,9 +38,16 @@ from rescind._core.protocol._checkpoint import (
     make_untracked_header,
 )
 from rescind._core.protocol._keys import parse_saga_id, prefix_with_saga_key, shorten_activity_id
-from rescind._core.protocol._payloads import SealInput, StepRef, is_internal_activity, parse_origin
+from rescind._core.protocol._payloads import (
+    SealInput,
+    SettleInput,
+    StepRef,
+    is_internal_activity,
+    parse_origin,
+)
 from rescind._core.protocol._saga_activities import DECLARE_PIVOT_ACTIVITY, SEAL_ACTIVITY_NAME
-from rescind._core.temporal_reads._run_events import ActivityEvents, RunEvents
+from rescind._core.temporal_reads._completed_steps import CompletionEvents
+from rescind._core.temporal_reads._run_events import ActivityEvents
 from rescind._core.temporal_reads._workflow_status import describe_owner_workflow
 
 _MAX_READ_ATTEMPTS = 3
@@ -59,7 +66,7 @@ class _LocalCall(NamedTuple):
     possible_step: str
 
 
-class _Run(RunEvents):
+class _Run(CompletionEvents):
     """One run of the saga's workflow, or of a child saga.
 
     Attributes:
@@ -91,6 +98,7 @@ class SagaHistory:
         untracked_calls: The calls without an undo, including those of child sagas and of runs that a reset discarded.
         ledger_steps: The steps that the ledger has, as they are named in activity IDs, if the caller has set them.
         has_completed: Whether a run of the workflow has completed, even if it was reset afterwards.
+        completions: The steps that somebody has completed in Temporal, and that their run has not settled.
     """
 
     def __init__(self, client: Client, saga: str, query_timeout: timedelta | None) -> None:
@@ -104,6 +112,7 @@ class SagaHistory:
         self.untracked_calls: list[str] = []
         self.ledger_steps: set[str] = set()
         self.has_completed = False
+        self.completions: list[SettleInput] = []
         self._announcements: list[tuple[ActivityEvents, StepRef]] = []
 
     @property
@@ -150,6 +159,9 @@ class SagaHistory:
                 raise
             return
         self._unread_runs += [(run.workflow_id, base) for base in run.reset_run_ids]
+        self.completions += [
+            step for step in await run.list_completions(self._client) if step.saga == self._saga
+        ]
         if self._needs_query(run):
             await self._add_unmarked_calls(run)
 

@@ -242,6 +242,7 @@ class OriginHeaders:
         state = get_activity_state()
         state.origin = origin
         state.forward_activity_id = origin.activity_id
+        state.calling_run_id = activity.info().workflow_run_id
         headers = {name: value for name, value in received.items() if not self._is_context(name)}
         stored = filter(self._is_context, origin.headers)
         headers |= {name: Payload.FromString(b64decode(origin.headers[name])) for name in stored}

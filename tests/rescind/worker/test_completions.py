@@ -10,7 +10,7 @@ from rescind._core.ledger._results import Fenced
 from rescind._core.protocol._evidence import Finding
 from rescind._core.protocol._payloads import SettleInput
 from rescind._core.protocol._states import RecordState
-from rescind._core.worker._completions import can_confirm, read_completion
+from rescind._core.worker._completions import can_confirm, names_own_effect, read_completion
 from rescind._core.worker._lookup import Sighting
 from tests.rescind.worker.provider import declare
 
@@ -52,3 +52,23 @@ def test_completion_replaces_a_lookups_answer_unless_an_effect_preceded_the_call
     fenced = Fenced(state=RecordState.INTENDED, result=None, request={}, before=before, wait=0, unproven=(1,))
 
     assert can_confirm("p9", Sighting(finding, Unknown(why="closed")), fenced) is counts
+
+
+@pytest.mark.parametrize(
+    ("completion", "result", "is_named"),
+    [
+        ('"parcel-9"', {"value": "parcel-9", "changed": True}, True),
+        ('{"id": 9}', {"value": {"id": 9}}, True),
+        ('{"parcel": "parcel-9"}', {"parcel": "parcel-9", "note": None, "changed": True}, True),
+        ('"parcel-9"', {"value": "parcel-1"}, False),
+        ('{"status": "sent"}', {"parcel": "parcel-1", "status": "sent"}, False),
+        ("null", {"value": None}, False),
+        ("true", {"value": True}, False),
+        ("{}", {"changed": True}, False),
+        ('"order-17"', {"value": "order-17"}, False),
+        ("50", {"value": 50}, False),
+        ("no JSON", {"value": "no JSON"}, False),
+    ],
+)
+def test_equal_result_names_the_effect_only_by_a_value_of_the_provider(completion, result, is_named):
+    assert names_own_effect(completion, {"order": "order-17", "amount": 50}, result) is is_named
