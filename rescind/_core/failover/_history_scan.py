@@ -20,7 +20,13 @@ from temporalio.service import RPCError, RPCStatusCode
 from rescind._core._timings import TIMINGS
 from rescind._core.protocol._keys import get_foreign_namespace_id
 from rescind._core.protocol._saga_activities import RECORD_OVERLAPPING_CALL_ACTIVITY
-from rescind._core.reports._history_steps import Role, SagaActivity, UnreadableHistoryError, read_run
+from rescind._core.reports._history_steps import (
+    Role,
+    RunHistory,
+    SagaActivity,
+    UnreadableHistoryError,
+    read_run,
+)
 from rescind._core.sweeper._workflow import SWEEP_WORKFLOW
 from rescind._core.temporal_reads._workflow_status import OPEN_RUNS_QUERY, describe_workflow, list_runs
 
@@ -47,6 +53,7 @@ class HistoryScan:
         task_queues: The only task queues that can have sagas, or None for all.
         scanned: The IDs of the runs that an earlier pass found to have nothing to restore. They are not read.
         save: Stores the IDs of more such runs. It raises if the repair's pause is over, which ends the scan.
+        interrupted: After `run`, the runs that closed during a workflow task, whose local activities no history shows.
     """
 
     client: Client
@@ -55,6 +62,7 @@ class HistoryScan:
     task_queues: Collection[str] | None = None
     scanned: Collection[str] = ()
     save: Callable[[Sequence[str]], Awaitable[None]] | None = None
+    interrupted: list[RunHistory] = field(default_factory=list[RunHistory], init=False)
     _unsaved: list[str] = field(default_factory=list[str], init=False)
 
     async def run(self) -> list[SagaActivity]:
@@ -103,25 +111,30 @@ class HistoryScan:
     async def _scan_run(self, listed: WorkflowExecutionInfo) -> list[SagaActivity]:
         """Return a run's recent activities. If it has none, remember that no later pass needs to read it."""
         try:
-            recent = _select_recent(await self._read_with_retries(listed), self.since)
+            run, activities = await self._read_with_retries(listed)
         except UnreadableHistoryError:
             if self.skip_unreadable:
                 return []
             raise
-        if not recent:  # nor will it have any, because a paused ledger admits no write
+        recent = _select_recent(activities, self.since)
+        if run and run.close_time and run.has_open_task:
+            self.interrupted.append(run)
+        elif not recent:  # nor will it have any, because a paused ledger admits no write
             self._unsaved.append(listed.execution.run_id)
             if len(self._unsaved) >= _RUNS_PER_SAVE:
                 await self._save()
         return recent
 
-    async def _read_with_retries(self, listed: WorkflowExecutionInfo) -> list[SagaActivity]:
+    async def _read_with_retries(
+        self, listed: WorkflowExecutionInfo
+    ) -> tuple[RunHistory | None, list[SagaActivity]]:
         failures = 0
         while True:
             try:
                 return await _read_activities(self.client, listed)
             except RPCError as error:
                 if error.status is RPCStatusCode.NOT_FOUND:  # deleted since it was listed
-                    return []
+                    return None, []
                 failures += 1
                 if failures == _READ_ATTEMPTS:
                     raise
@@ -134,8 +147,10 @@ class HistoryScan:
             await self.save(run_ids)
 
 
-async def _read_activities(client: Client, listed: WorkflowExecutionInfo) -> list[SagaActivity]:
-    """Return a run's activities that name a saga.
+async def _read_activities(
+    client: Client, listed: WorkflowExecutionInfo
+) -> tuple[RunHistory, list[SagaActivity]]:
+    """Return a run, and its activities that name a saga.
 
     The history lacks the attempts of those that are pending, so they are added from the run's description.
     """
@@ -147,7 +162,7 @@ async def _read_activities(client: Client, listed: WorkflowExecutionInfo) -> lis
     activities = [item for item in run.activities if item.saga]
     unclosed = {item.scheduled.activity_id: item for item in activities if item.closed_at is None}
     if not unclosed:
-        return activities
+        return run, activities
     description = await describe_workflow(client, run.workflow_id, run.run_id)
     for pending in description.raw_description.pending_activities:
         if activity := unclosed.get(pending.activity_id):
@@ -157,7 +172,7 @@ async def _read_activities(client: Client, listed: WorkflowExecutionInfo) -> lis
             if activity.role is Role.UNDO:
                 details = pending.last_failure.application_failure_info.details
                 activity.result = await run.decode(details.payloads, activity)
-    return activities
+    return run, activities
 
 
 def _select_recent(activities: Sequence[SagaActivity], since: datetime) -> list[SagaActivity]:

@@ -68,12 +68,14 @@ class ScanPlan:
         complete_at: No write before this time can be missing.
         task_queues: The task queues that workers have recorded, or None if any queue may have sagas.
         scanned: The IDs of the runs that this repair has read, and that have nothing to restore.
+        recorded_queues: The names that workers have recorded, even if they may be incomplete.
     """
 
     repair: str | None
     complete_at: datetime
     task_queues: list[str] | None
     scanned: frozenset[str]
+    recorded_queues: frozenset[str] = frozenset()
 
 
 class RestoredStep(BaseModel):

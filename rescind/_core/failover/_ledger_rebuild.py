@@ -80,6 +80,7 @@ class LedgerRebuilder:
             steers the repair, because a saga's report is stored again only if the saga is in it by then.
         handed_over: The new states of the steps whose history could not be replayed, by key.
         open_steps: The same, plus the steps that got an attempt with an unknown outcome, which are `intended`.
+        unseen_workflows: The IDs of the workflows that may have lost a quick step. The repair sets this after its scan.
     """
 
     def __init__(self, ledger: Ledger, namespace_id: str) -> None:
@@ -89,6 +90,7 @@ class LedgerRebuilder:
         self.restored = set[str]()
         self.handed_over = dict[str, RecordState]()
         self.open_steps = dict[str, RecordState]()
+        self.unseen_workflows = set[str]()
 
     async def apply(
         self, activities: Sequence[SagaActivity], check: Callable[[], Awaitable[None]] | None = None

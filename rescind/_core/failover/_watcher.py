@@ -40,13 +40,14 @@ from rescind._core.failover._history_scan import HistoryScan
 from rescind._core.failover._ledger_calls import REPAIR_EPOCH, IncompleteEffect
 from rescind._core.failover._ledger_rebuild import LedgerRebuilder
 from rescind._core.failover._restore_check import check_for_restore
+from rescind._core.failover._unseen_calls import report_unseen_calls
 from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._errors import LedgerUnavailable
 from rescind._core.ledger._results import EffectAddress
 from rescind._core.protocol._payloads import build_undo_spec
 from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUES
-from rescind._core.recovery._task_queues import confirm_task_queues, record_task_queue
+from rescind._core.recovery._task_queues import confirm_task_queues, record_quick_steps, record_task_queue
 from rescind._core.worker._background import repeat_in_background, run_in_background
 from rescind._core.worker._isolation import build_step_isolation
 from rescind._core.worker._ledger import AttemptMemory, WorkerLedger
@@ -191,7 +192,12 @@ async def reconcile_restored_ledger(
     # A ledger that is behind already rejects all attempts, so it needs no pause.
     since = datetime.now(UTC) - await _measure_backup_age(ledger, namespace_id)
     rebuilder = LedgerRebuilder(ledger, namespace_id)
-    await rebuilder.apply(await HistoryScan(client, since, skip_unreadable=skip_unreadable).run())
+    scan = HistoryScan(client, since, skip_unreadable=skip_unreadable)
+    await rebuilder.apply(await scan.run())
+    if scan.interrupted:
+        await report_unseen_calls(
+            client, scan.interrupted, (await ledger.plan_scan(namespace_id)).recorded_queues
+        )
     return rebuilder.open_steps
 
 
@@ -224,6 +230,7 @@ async def _rebuild_paused_sagas(
     # Give the workers time to report the attempts that the scan has counted.
     await asyncio.sleep(TIMINGS.failover_report_seconds)
     await rebuilder.apply(activities, check=require_same_pause)
+    rebuilder.unseen_workflows |= await report_unseen_calls(client, scan.interrupted, plan.recorded_queues)
 
 
 async def _wait_for_tool_settings(ledger: Ledger, namespace_id: str) -> None:
@@ -256,8 +263,9 @@ class FailoverWatcher(AttemptMemory):
         _complete_at: `complete_at` of the last poll outside a pause. A ledger with an older one has lost writes.
     """
 
-    def __init__(self, runtime: WorkerRuntime) -> None:
+    def __init__(self, runtime: WorkerRuntime, *, has_quick_steps: bool = False) -> None:
         super().__init__()
+        self._has_quick_steps = has_quick_steps
         self._runtime = runtime
         self._name = f"worker {uuid.uuid4()}"
         self._is_repairer = asyncio.Event()
@@ -284,6 +292,8 @@ class FailoverWatcher(AttemptMemory):
         try:
             if can_have_sagas and self._workflow_queue is None:
                 await record_task_queue(client, ledger, namespace_id, task_queue)
+                if self._has_quick_steps:
+                    await record_quick_steps(client, ledger, namespace_id, task_queue)
                 self._workflow_queue = task_queue
             status = await ledger.watch_timeline(
                 namespace_id,

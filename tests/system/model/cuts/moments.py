@@ -234,7 +234,7 @@ async def _scan_run(history: RunHistory, pending: Sequence[PendingActivityInfo])
         return description
 
     with patch.multiple(_history_scan, read_run=read_run, describe_workflow=describe_workflow):
-        return await _history_scan._read_activities(None, listed)
+        return (await _history_scan._read_activities(None, listed))[1]
 
 
 async def read_timelines(recording: Recording) -> list[Timeline]:
