@@ -6,6 +6,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import httpx
+import psycopg
 import pytest
 from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError, RPCStatusCode
@@ -33,7 +34,7 @@ from rescind._core.adapters._remote import find_remote_declaration
 from rescind._core.protocol._remains import read_advice
 from rescind.evidence import REFUSED, Refused, Unproven
 from tests.rescind.adapters.steps.conftest import isolated_declarations  # noqa: F401  (an autouse fixture)
-from tests.rescind.worker.provider import ERRORS, OPTIONS, ModelRetry, declare
+from tests.rescind.worker.provider import ERRORS, OPTIONS, ModelRetry, RpcError, declare
 
 
 def chain(*errors: str | BaseException) -> Any:
@@ -137,14 +138,58 @@ def test_interruption_is_known_by_its_name_however_it_is_wrapped(names: str) -> 
         (RPCError("Timeout expired", RPCStatusCode.DEADLINE_EXCEEDED, b""), True),
         (Exception("(<Status.DEADLINE_EXCEEDED: 4>, 'Deadline exceeded', None)"), True),
         (ApplicationError("rpc error: code = DeadlineExceeded desc = context deadline exceeded"), True),
-        (ERRORS["grpc_unknown"](), False),
-        (Exception("StatusCode.UNKNOWN: Exception calling application: StatusCode.DEADLINE_EXCEEDED"), False),
+        (Exception("StatusCode.NOT_FOUND: the card's issuer sent StatusCode.DEADLINE_EXCEEDED"), False),
         (Exception("DEADLINE_EXCEEDED: the booking has closed"), False),
     ],
 )
 def test_lost_commit_and_grpc_deadline_count_wherever_a_timeout_does(error, is_lost):
     for check in (is_interruption, is_lost_response, is_timeout):
         assert check(error) is is_lost, check
+
+
+@pytest.mark.parametrize(
+    ("error", "is_open"),
+    [
+        (RpcError("UNAVAILABLE", "Received http2 header with status: 504"), True),
+        (RpcError("UNAVAILABLE", "booked, but the mailer failed to connect to all addresses"), True),
+        (RpcError("INTERNAL", "Stream removed (RST_STREAM (Received RST_STREAM with error code 2))"), True),
+        (RpcError("UNKNOWN", "failed to connect to all addresses"), True),
+        (RpcError("CANCELLED"), True),
+        (RpcError("DATA_LOSS"), True),
+        (
+            RpcError("RESOURCE_EXHAUSTED", "CLIENT: Received message larger than max (5242880 vs. 4194304)"),
+            True,
+        ),
+        (RPCError("h2 protocol error", RPCStatusCode.INTERNAL, b""), True),
+        (Exception("(<Status.UNAVAILABLE: 14>, 'Received :status = 502', None)"), True),
+        (ApplicationError("rpc error: code = Canceled desc = context canceled"), True),
+        (ApplicationError("UNAVAILABLE: io exception", type="io.grpc.StatusRuntimeException"), True),
+        (ApplicationError("14 UNAVAILABLE: Connection dropped", type="Error"), True),
+        (ApplicationError('Status(StatusCode="Unavailable", Detail="Bad gRPC response")'), True),
+        (RpcError("UNAVAILABLE", "failed to connect to all addresses; last error: UNKNOWN"), False),
+        (RpcError("UNAVAILABLE", "DNS resolution failed for bank:443"), False),
+        (RpcError("RESOURCE_EXHAUSTED", "quota exceeded"), False),
+        (RpcError("FAILED_PRECONDITION", "the issuer sent StatusCode.UNAVAILABLE"), False),
+        (RPCError("tcp connect error", RPCStatusCode.UNAVAILABLE, b""), False),
+        (ApplicationError("14 UNAVAILABLE: No connection established", type="Error"), False),
+        (ApplicationError("UNAVAILABLE: the seat is taken", type="SoldOut"), False),
+        (ApplicationError("room 12 UNAVAILABLE: it is taken", type="SoldOut"), False),
+        (Exception("(<Status.CANCELLED: 3>, 'the order is closed')"), False),
+        *(
+            (psycopg.errors.lookup(code)("reworded"), True)
+            for code in ("08006", "57P01", "58000", "58030", "XX000")
+        ),
+        *((psycopg.errors.lookup(code)("reworded"), False) for code in ("08004", "23505", "40001", "P0001")),
+        (type("Any", (Exception,), {"__module__": "psycopg2.errors", "pgcode": "XX000"})(), True),
+        (ApplicationError("(EDBHANDLEREXITED) connection to database closed", type="InternalError_"), True),
+        (ApplicationError("FATAL: pool statement timeout (SQLSTATE 58000)", type="PgError"), True),
+        (ApplicationError("ERROR: duplicate key (SQLSTATE 23505)", type="PgError"), False),
+    ],
+)
+def test_grpc_status_or_sqlstate_decides_whether_the_outcome_is_open(error, is_open):
+    wrapped = chain("PaymentFailed", error)
+    assert is_inconclusive(wrapped, has_lookup=False) is is_open
+    assert is_lost_response(wrapped) is is_open
 
 
 def test_failure_to_connect_does_not_explain_a_later_deadline():
