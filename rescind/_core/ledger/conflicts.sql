@@ -222,15 +222,16 @@ create or replace function undone_equal_calls(e effect) returns table (turn bigi
 $$;
 
 -- The saga that was the last to get the ID which a step has returned, if it has since compensated that effect. `wanted`
--- is the fingerprint of that ID.
-create or replace function find_undone_effect(saga_id text, effect_key text, wanted text) returns jsonb
-language plpgsql stable as $$
+-- is the fingerprint of that ID. Purged sagas count only `with_purged`.
+create or replace function find_undone_effect(saga_id text, effect_key text, wanted text, with_purged boolean)
+returns jsonb language plpgsql stable as $$
 declare
     e effect := known_effect(saga_id, effect_key);
     cleared boolean;
     latest_match record;
     latest_turn bigint := 0;
     undoing_saga text;
+    purged purged_undo;
 begin
     if not is_declared_id(wanted) then  -- a step whose ID was only found has no fingerprint
         e.fingerprint := null;
@@ -242,6 +243,11 @@ begin
         latest_turn := coalesce(latest_turn, 0);
     end if;
     e.fingerprint := wanted;
+    if with_purged then
+        select * into purged from purged_undo where path = id_path(e.saga, e.digest, wanted) and turn >= latest_turn;
+        undoing_saga := coalesce(purged.saga, undoing_saga);
+        latest_turn := coalesce(purged.turn, latest_turn);
+    end if;
     -- The path of a detected ID can be a resource with a long history, in which a new ID would be sought in vain.
     if undoing_saga is null and not is_declared_id(wanted) and not exists (select from undone_equal_calls(e)) then
         if not exists (  -- a step that is being undone has the highest turn
@@ -270,8 +276,23 @@ begin
             undoing_saga := latest_match.saga;
         end loop;
     end loop;
+    if with_purged and undoing_saga is not null then  -- a purged saga may have applied the effect again
+        perform from purged_effect as other
+        where path = (used_paths(e))[cardinality(used_paths(e))] and last_turn > latest_turn and fingerprint = wanted
+          and (is_declared_id(wanted) or digest = e.digest)
+        limit 1;
+        if found then
+            undoing_saga := null;
+        end if;
+    end if;
     return jsonb_build_object('saga', undoing_saga);
 end $$;
+
+-- Workers of version 13 call this overload.
+create or replace function find_undone_effect(saga_id text, effect_key text, wanted text) returns jsonb
+language sql stable as $$
+    select find_undone_effect(saga_id, effect_key, wanted, false)
+$$;
 
 -- The latest effects of other sagas in the namespace that have the same tool and request.
 create or replace function equal_calls(e effect) returns setof effect language sql stable as $$

@@ -1,7 +1,7 @@
 -- Export and purge. Only the ledger's owner can purge, and a purge leaves a tombstone.
 --
--- A purge keeps the hashes that conflict detection compares. Keeping whole sagas instead would let one stuck saga pin
--- every later saga on its resource.
+-- A purge keeps the hashes that conflict detection and `find_undone_effect` compare. Keeping whole sagas instead would
+-- let one stuck saga pin every later saga on its resource.
 
 create or replace function is_purged(saga_id text) returns boolean language sql stable as $$
     select exists (select from rescind.purged_saga where id = saga_id)
@@ -173,6 +173,15 @@ begin
     -- The fingerprint is unknown if a lookup found the effect or its turn is not recorded.
     cross join lateral (select e.fingerprint is not null or e.unproven <> '{}' or e.first_turn is null) as call (may_share)
     where e.saga = s.id and may_be_applied(e) and (u.path is not null or may_share);
+    insert into purged_undo (path, saga, turn)
+    select id_path(s.id, e.digest, found.id), s.id,
+        max(coalesce(u.last_turn, (e.facts ->> 'undone_turn')::bigint, e.first_turn, 0))
+    from effect as e left join resource_use as u using (key)
+    cross join lateral (select coalesce(e.fingerprint, e.facts ->> 'found_id')) as found (id)
+    where e.saga = s.id and known_state(e) = 'undone' and e.restoration ->> 'grade' <> 'nothing'
+      and (is_declared_id(found.id) or starts_with(found.id, 'id:'))
+    group by 1
+    on conflict (path) do update set saga = excluded.saga, turn = excluded.turn where excluded.turn > purged_undo.turn;
     delete from journal where saga = s.id;
     delete from gate where saga = s.id;
     delete from effect where saga = s.id;

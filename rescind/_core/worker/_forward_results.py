@@ -40,6 +40,7 @@ from rescind._core.worker._lookup import (
     is_unchecked_id,
     reject_undone_effect,
 )
+from rescind._core.worker._reused_names import is_checked_after_purge
 from rescind._core.worker._tool_values import SerializedResult, serialize_result, tag_result_version
 from rescind.evidence._classification import AttemptOutcome
 
@@ -49,7 +50,7 @@ class AppliedCall:
     """A call that took effect.
 
     `recovered` means that the lookup found the effect of an earlier attempt, and `is_unchecked` that nothing has shown
-    whether a saga has undone the effect with this `fingerprint`.
+    whether a saga has undone the effect with this `fingerprint`. With `with_purged`, purged sagas count too.
     """
 
     result: SerializedResult
@@ -58,6 +59,7 @@ class AppliedCall:
     fingerprint: str | None
     facts: dict[str, JsonValue] | None
     is_unchecked: bool = False
+    with_purged: bool = False
 
 
 async def describe_applied(
@@ -76,9 +78,16 @@ async def describe_applied(
         problem = f"its effect_id raised {type(error).__name__}: {_failures.truncated_message(error)}"
         serialized = SerializedResult(serialized.value, serialized.error or problem, serialized.size)
     is_unchecked = is_unchecked_id(state.tool, fingerprint)
+    with_purged = bool(fingerprint) and is_checked_after_purge(state.tool, call.request, result)
     if fingerprint and not recovered:
         is_unchecked |= await reject_undone_effect(
-            state.tool, state.runtime, state.address, call, attempt, fingerprint=fingerprint
+            state.tool,
+            state.runtime,
+            state.address,
+            call,
+            attempt,
+            fingerprint=fingerprint,
+            with_purged=with_purged,
         )
 
     # `ledger/_facts.py` describes these facts. Most steps store none of them.
@@ -106,6 +115,7 @@ async def describe_applied(
         fingerprint=fingerprint,
         facts=facts or None,
         is_unchecked=is_unchecked,
+        with_purged=with_purged,
     )
 
 
@@ -163,6 +173,7 @@ async def _report_applied(
         fingerprint=applied.fingerprint,
         facts=applied.facts,
         is_unchecked=applied.is_unchecked,
+        with_purged=applied.with_purged,
     )
 
 

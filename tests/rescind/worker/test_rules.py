@@ -10,6 +10,7 @@ from temporalio.client import Client
 
 from rescind import Catalogue
 from rescind._core._timings import TIMINGS
+from rescind._core.ledger._client import Ledger
 from rescind._core.worker._runtime import WorkerRuntime
 from tests.rescind.encryption.vault import make_keys
 from tests.rescind.ledger.script import check_rule, read_rules
@@ -32,7 +33,7 @@ async def new_script(stack_environment, request):
     client, clock = await Client.connect(stack_environment["TEMPORAL_ADDRESS"]), Clock()
     unopened = WorkerRuntime(Catalogue([]), dsn, connections=1, threads=1)
     unopened.ledger_options = {"keys": make_keys("rules")} if request.param == "encrypted" else {}
-    async with unopened.open_for_worker("") as runtime:
+    async with unopened.open_for_worker("") as runtime, Ledger(admin_dsn, connections=1) as admin:
         with (
             psycopg.connect(admin_dsn, autocommit=True, options="-c search_path=rescind") as connection,
             pytest.MonkeyPatch.context() as patch,
@@ -45,7 +46,7 @@ async def new_script(stack_environment, request):
             for name in TIMED_MODULES.split():
                 patch.setattr(sys.modules[f"rescind._core.worker._{name}"], "time", clock)
             yield lambda: WorkerScript(
-                runtime.ledger, None, connection, runtime=runtime, client=client, clock=clock
+                runtime.ledger, admin, connection, runtime=runtime, client=client, clock=clock
             )
 
 
