@@ -56,10 +56,11 @@ def undoable_tool(
     *,
     undo: object,
     undo_args: Callable[[Any, Any], object] | None = None,
-    undo_if_unsure: bool = False,
+    undo_if_unsure: bool | None = None,
     failed_if: Callable[[Any], object] | None = None,
     undo_failed_if: Callable[[Any], object] | None = None,
     state: object = None,
+    restores: str | None = None,
     lookup: object = None,
     idempotent: bool = False,
     refused: Collection[str | type[BaseException]] = (),
@@ -98,6 +99,7 @@ def undoable_tool(
         failed_if: As for `undoable`. The model still receives the value, such as "Error: the note exists".
         undo_failed_if: As for `undoable`.
         state: As for `undoable`. It receives the tool's arguments of the same names.
+        restores: As for `undoable`. The tool can be its own `undo`.
         lookup: As for `undoable`. It receives the tool's arguments of the same names.
         idempotent: Whether the tool is safe to retry after a lost response.
         refused: Exception types, or their names, which guarantee that the call had no effect. The model receives their
@@ -166,6 +168,7 @@ def undoable_tool(
         failed_if=results.adapt_callback("failed_if", failed_if),
         undo_failed_if=undo_failed_if,
         state=None if state is None else _adapt_read("state", read_framework_tool(state, deps), function),
+        restores=restores,
         lookup=None
         if lookup is None
         else _adapt_read("lookup", read_framework_tool(lookup, deps), function, results.store_found),

@@ -29,7 +29,7 @@ _BINDING_FIELDS = ("parameter", "source", "argument")
 
 _Bindings = Mapping[str, Sequence[_Binding]]
 
-_SOURCE_LABELS = {"receipt": "request, result and before-image"}
+_SOURCE_LABELS = {"receipt": "request, result and before-image", "state": "the state before the call"}
 
 _RISK_STYLES = {Risk.LOW: "green", Risk.MEDIUM: "yellow", Risk.HIGH: "red", Risk.CRITICAL: "bold red"}
 

@@ -24,7 +24,7 @@ _DELETE_NAMESPACE_SQL = (
     " select id, 'closed', false, started, n, head from rescind.saga where starts_with(id, %(id)s || '/')",
     *(
         f"delete from rescind.{table} where starts_with(saga, %(id)s || '/')"  # noqa: S608  (fixed names)
-        for table in ("journal", "gate", "effect", "known_attempt", "purged_effect")
+        for table in ("journal", "gate", "effect", "known_attempt", "purged_effect", "purged_undo")
     ),
     *(
         f"delete from rescind.{table} where starts_with(id, %(id)s || '/')"  # noqa: S608  (fixed names)

@@ -21,7 +21,7 @@ _FIXES_FOR_TOOL_OPTIONS = {
     "description": "remove it",
 }
 
-_UNDO_OPTIONS = ("undo_args", "undo_if_unsure", "undo_failed_if", "state")
+_UNDO_OPTIONS = ("undo_args", "undo_if_unsure", "undo_failed_if", "state", "restores")
 
 _NO_UNDO_MESSAGE = (
     "undo is missing; pass undo=... with the compensating activity. If the effect cannot be undone, like an email, "

@@ -17,7 +17,7 @@ import inspect
 import logging
 import re
 import typing
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from difflib import SequenceMatcher
@@ -97,16 +97,20 @@ class MatchedArguments:
         parameters: The compensation's parameters that are passed.
         result_name: The parameter that receives the call's result, if any.
         defaulted: The positions of the parameters that stay at their defaults.
+        restores: The parameter that receives the old value, if any. It gets None here, which the undo replaces.
     """
 
     parameters: tuple[ActivityParameter, ...]
     result_name: str | None
     defaulted: frozenset[int]
+    restores: str | None = None
 
     def __call__(self, args: CallArguments, result: object) -> list[Any]:
         given: dict[str, Any] = dict(vars(args))
         if self.result_name:
             given[self.result_name] = result
+        if self.restores:
+            given[self.restores] = None
         arguments = list[Any]()
         for parameter in self.parameters:
             value = given.get(parameter.name, parameter.default)
@@ -122,6 +126,8 @@ class MatchedArguments:
         for position, parameter in enumerate(self.parameters):
             if parameter.name == self.result_name:
                 bindings.append(UndoBinding(parameter.name, "result"))
+            elif parameter.name == self.restores:
+                bindings.append(UndoBinding(parameter.name, "state"))
             elif position in self.defaulted:
                 bindings.append(UndoBinding(parameter.name, "default"))
             else:
@@ -213,6 +219,7 @@ def match_arguments(
     *,
     has_failed_if: bool,
     undo_if_unsure: bool,
+    restores: str | None = None,
 ) -> MatchedArguments:
     """Match parameters with the activity's by name. One required parameter that is left over receives the result.
 
@@ -220,9 +227,12 @@ def match_arguments(
         ToolRefused: A parameter has another type in the activity, cannot hold the result, or has no source.
     """
     parameters = list(AdaptedSignature(undo, activity_name).parameters.values())
-    unmatched = [item for item in parameters if item.name not in forward.parameters]
+    if restores:
+        find_restored_position(activity_name, undo, parameters, restores)
+    others = [item for item in parameters if item.name != restores]
+    unmatched = [item for item in others if item.name not in forward.parameters]
     required = [item.name for item in unmatched if item.is_required]
-    for item in parameters:
+    for item in others:
         source = forward.parameters.get(item.name)
         if source and (source.is_variadic != item.is_variadic or not _are_compatible(source.kind, item.kind)):
             problem = f"{item.name!r}, which has another type in the activity"
@@ -250,7 +260,22 @@ def match_arguments(
         while parameters[-1] in defaulted:
             parameters.pop()
     positions = frozenset(position for position, item in enumerate(parameters) if item in defaulted)
-    return MatchedArguments(parameters=tuple(parameters), result_name=result_name, defaulted=positions)
+    return MatchedArguments(tuple(parameters), result_name, defaulted=positions, restores=restores)
+
+
+def find_restored_position(
+    activity_name: str, undo: AnyFunction, parameters: Sequence[ActivityParameter], restores: str
+) -> int:
+    """Return the position of the compensation's parameter that `restores` names, or raise `ToolRefused`."""
+    names = [item.name for item in parameters if not item.is_variadic]
+    if restores not in names:
+        problem = (
+            f"restores={restores!r} is not a parameter of the undo {get_function_name(undo)}({', '.join(names)}); name "
+            "the one that receives the old value. If that value is a field of a request object, declare an undo such "
+            'as restore(request, old), with restores="old"'
+        )
+        raise ToolRefused(activity_name, [problem])
+    return names.index(restores)
 
 
 def _are_compatible(first: Any, second: Any) -> bool:

@@ -38,6 +38,7 @@ from rescind._core.adapters._signature import (
     encode_value,
     get_payload_converter,
 )
+from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES, UndoableActivity
 from rescind._core.contract._models import FrozenModel
 from rescind._core.contract._resources import fill_resource_templates
@@ -175,6 +176,8 @@ class StepUndo:
         self._step_texts = _list_texts(self._request) | _list_texts(self._result)
         self._issued_texts = self._step_texts - _list_texts(self._request)
         self._declared = declaration if isinstance(declaration, RemoteDeclaration) else declaration.declared
+        # The undo of a step with `restores` reads the state, and so notices by itself what another call has done.
+        self._checks_state = get_step_kind(declaration.tool).restores_old_value
         if adapter := get_adapter(registered or declaration.tool):
             self._declared = adapter.declared  # whose methods are bound
         self.needs_worker = False
@@ -224,6 +227,8 @@ class StepUndo:
         A declared `effect_id` or `acts_on` can rule the call out. Otherwise the values decide. While the step has no
         result, the answer is provisional: `Overlap.POSSIBLE` lets the undo compare the call's digests later.
         """
+        if self._checks_state:
+            return Overlap.NONE
         shares_resource = _shares_resource(self._declaration, call, self._request)
         effect_id = self._compute_effect_id(self._request, self._result) if self._has_result else None
         if shares_resource is False:  # None means that `acts_on` cannot tell
@@ -243,6 +248,8 @@ class StepUndo:
 
     def compare_digests(self, call: ArgumentDigests) -> Overlap:
         """Like `compare`, for a recorded call. An `effect_id` can rule it out only if the undo passes that very ID."""
+        if self._checks_state:
+            return Overlap.NONE
         passed = self._list_passed()
         if any(PAYLOAD_WRAPPER_KEY in value.path for value in passed):  # it may hide an ID and an amount
             return Overlap.PRESUMED
@@ -363,7 +370,7 @@ class StepUndo:
             self._parameters = list(AdaptedSignature(undo, declared.name).parameters.values()) if undo else []
         values = (
             adapter.derive_undo_arguments(self._request, self._result)
-            if undo or declared.undo_args
+            if undo or declared.undo_args or declared.restores
             else declared.signature.to_positional(self._request)
         )
         arguments = [encode_value(value, converter) for value in values]

@@ -56,6 +56,7 @@ class ToolFacts:
         states_sharing: `effect_id`, `lock` or `detect_conflicts` is declared.
         states_delay: A `max_provider_delay` above zero is declared.
         states_verify_within: `verify_within` is declared.
+        restores_old_value: `restores` is declared.
     """
 
     has_lookup: bool = False
@@ -69,6 +70,7 @@ class ToolFacts:
     states_sharing: bool = False
     states_delay: bool = False
     states_verify_within: bool = False
+    restores_old_value: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -33,7 +33,7 @@ from temporalio.common import HeaderCodecBehavior
 from temporalio.converter import ActivitySerializationContext
 from temporalio.service import RPCError, RPCStatusCode
 
-from rescind._core.adapters._step_kind import get_step_kind, has_no_key_lookup
+from rescind._core.adapters._step_kind import get_step_kind, has_no_key_lookup, has_state
 from rescind._core.contract._default_fields import find_default_fields
 from rescind._core.contract._tool import AnyTool, Catalogue
 from rescind._core.contract._tool_names import format_tool_name
@@ -104,6 +104,7 @@ def build_origin(
         undo_within=tool.undo_within.total_seconds() if tool.undo_within else None,
         parameters=get_step_kind(tool).list_parameters(),
         may_duplicate=may_duplicate,
+        stores_old_value=(get_step_kind(tool).restores_old_value and has_state(tool)) or None,
         concurrent_steps=concurrent_steps,
         system=system,
         deployment_version=get_worker_version(),

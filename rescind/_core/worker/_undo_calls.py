@@ -14,7 +14,7 @@ from typing import Any
 from pydantic import JsonValue
 from temporalio import activity
 
-from rescind._core.adapters._activity_context import ExplicitUndoCall, ProvidedKey
+from rescind._core.adapters._activity_context import ExplicitUndoCall, ProvidedKey, ReadDelays
 from rescind._core.adapters._signature import encode_value, get_payload_converter
 from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.contract._errors import truncate_and_escape
@@ -24,6 +24,7 @@ from rescind._core.ledger._errors import LedgerUnavailable
 from rescind._core.protocol._payloads import UndoInput
 from rescind._core.worker import _lookup
 from rescind._core.worker._attempt import AttemptContext, create_read_only_attempt
+from rescind._core.worker._late_requests import get_repeat_delay
 from rescind._core.worker._lookup import Sighting
 from rescind._core.worker._outages import wait_for_lookup
 from rescind._core.worker._runtime import WorkerRuntime, with_fault_injection
@@ -45,6 +46,7 @@ class UndoCalls:
     Attributes:
         before: The step's before-image, which for an `undoable` activity may be its baseline.
         reason: Why the step is undone.
+        state_fresh_at: When a read of `state` certainly shows the step's call, by `time.monotonic`.
         explicit_value: The compensation's encoded return value, if the workflow called it.
         has_compensated: The compensation has returned in this attempt.
         has_found_nothing: The lookup found nothing just before a rollback's call of the compensation.
@@ -59,6 +61,7 @@ class UndoCalls:
         self.params = params
         self.before: JsonValue = None
         self.reason: UndoReason | None = None
+        self.state_fresh_at = 0.0
         self.explicit_value: JsonValue = None
         self.has_compensated = False
         self.has_found_nothing = False
@@ -132,14 +135,14 @@ class UndoCalls:
         context.undo_reason = self.reason
         context.is_compensation = True
         context.provided_keys = self._keys
+        limit = self._next_timeout()
+        context.read_delays = self._compute_read_delays(limit.total_seconds())
         extend = functools.partial(
             self.runtime.ledger.extend_undo, self.runtime.effect_address(self.params), attempt
         )
         try:
             async with keep_in_flight(context, extend):
-                restoration = await self.runtime.run_tool_function(
-                    compensate, receipt, context, limit=self._next_timeout()
-                )
+                restoration = await self.runtime.run_tool_function(compensate, receipt, context, limit=limit)
         except Exception:
             await wait_for_threads(context, extend)
             raise
@@ -151,6 +154,19 @@ class UndoCalls:
             self.explicit_value = encode_value(explicit.result, get_payload_converter())
         return restoration.model_copy(
             update={"detail": restoration.detail and truncate_and_escape(restoration.detail)}
+        )
+
+    def _compute_read_delays(self, limit: float) -> ReadDelays:
+        """Divide a compensation's time limit, so that neither wait for `state` can make it time out."""
+        now = time.monotonic()
+        verify_within = self.tool.verify_within
+        return ReadDelays(
+            fresh_at=self.state_fresh_at,
+            wait_deadline=now + limit / 2,
+            undo_seconds=get_repeat_delay(self.tool)
+            if verify_within is None
+            else verify_within.total_seconds(),
+            undo_deadline=now + limit * 0.8,
         )
 
     async def has_twin(self, receipt: Receipt[Any, Any]) -> bool:
