@@ -55,6 +55,7 @@ BOOK_SEATS = undoable(
     book_seats,
     undo=cancel_seats,
     lookup=find_seats,
+    lookup_by_key=True,  # it finds only the booking that this step made
     idempotent=True,
     name="flights.book_seats",  # the step's tool in the ledger and in operator policies
     classify_error=classify_booking_error,  # "sold out" is final, and proves that nothing was booked

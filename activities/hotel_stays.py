@@ -60,6 +60,7 @@ BOOK_STAY = undoable(
     book_stay,
     undo=cancel_stay,
     lookup=find_stay,
+    lookup_by_key=True,
     idempotent=True,
     name="hotels.book_stay",
     classify_error=classify_booking_error,
@@ -85,6 +86,7 @@ async def cancel_blind_stay(booked: RoomBooking) -> Restoration:
 BOOK_BLIND_STAY = undoable(
     book_blind_stay,
     undo=cancel_blind_stay,
+    creates=True,
     idempotent=False,  # a retry could book twice and there is no lookup, so a lost response goes to an operator
     undoes_remainder=True,  # the supplier cancels a booking only once, so the cancellation can be retried
     name="hotels.book_blind_stay",

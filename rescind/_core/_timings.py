@@ -68,6 +68,8 @@ class Timings:
     """How long a call that fails after its write is retried. That ends before its saga counts as stalled."""
     trial_baseline_seconds: float = 1.0
     """The timeout of the lookup before a call, if that lookup is only presumed to search by the idempotency key."""
+    key_lifetime_seconds: float = 24 * 3600
+    """How long a provider is trusted to remember an idempotency key. Stripe promises this much."""
     pending_alert_delay: timedelta = timedelta(minutes=5)
     """How long a pending pivot can take to settle or be declined before an operator is told."""
     max_lookup_poll_seconds: float = 10.0

@@ -17,6 +17,7 @@ from temporalio import activity
 from typing_extensions import Unpack
 
 from rescind._core.adapters._activity_context import wait_if_awaitable
+from rescind._core.adapters._bytecode import may_call_idempotency_key
 from rescind._core.adapters._declaration import OWN_UNDO_ATTRIBUTE, ErrorTypes, get_adapter
 from rescind._core.adapters._declines import NON_RETRYABLE
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES, undoable
@@ -62,7 +63,10 @@ def undoable_tool(
     state: object = None,
     restores: str | None = None,
     lookup: object = None,
+    lookup_by_key: bool | None = None,
     idempotent: bool = False,
+    undo_idempotent: bool | None = None,
+    creates: bool = False,
     refused: Collection[str | type[BaseException]] = (),
     deps: object = None,
     name: str | None = None,
@@ -101,11 +105,15 @@ def undoable_tool(
         state: As for `undoable`. It receives the tool's arguments of the same names.
         restores: As for `undoable`. The tool can be its own `undo`.
         lookup: As for `undoable`. It receives the tool's arguments of the same names.
+        lookup_by_key: As for `undoable`.
         idempotent: Whether the tool is safe to retry after a lost response.
+        undo_idempotent: As for `undoable`.
+        creates: As for `undoable`. A tool with `acts_on` needs `state`, `creates=True` or `detect_conflicts=False` even
+            if it has a lookup, because a person may edit the resource before the undo.
         refused: Exception types, or their names, which guarantee that the call had no effect. The model receives their
             message. So it does for a `ModelRetry`, `ToolFailed` or `ToolException` that no other error caused. After
             any other exception, the outcome is unknown. `NON_RETRYABLE` works as in `undoable(rejected=...)`.
-            Do not list `ModelRetry` itself. Raise it `from` the client's error, which `classify_error` then receives.
+            `ModelRetry` cannot be listed. Raise it `from` the client's error, which `classify_error` then receives.
         deps: What a function that takes the run's context finds in `ctx.deps` or `ctx.context`. It belongs to the
             worker, because a compensation may run after the agent has ended.
         name: The tool name, stored permanently in the ledger. Defaults to `function.` plus the tool's name.
@@ -131,7 +139,7 @@ def undoable_tool(
         lambda arguments: _check_call(function, arguments, refusals, declared),
         results.store,
     )
-    vars(do)["rescind_refusals"] = refusals  # for the warning of a catch-all
+    vars(do)["rescind_refusals"] = refusals  # for the refusal of a catch-all
     vars(do)["rescind_declared_types"] = {  # the signature lacks rules such as `WHOLE`
         key: info.rebuild_annotation() for key, info in function.arguments.model_fields.items()
     }
@@ -159,6 +167,9 @@ def undoable_tool(
     if undo is tool:
         setattr(undo_function, OWN_UNDO_ATTRIBUTE, True)
     vars(do)["adapt_undo_args"] = partial(results.adapt_callback, "undo_args")  # for the default `undo_args`
+    read = None if lookup is None else read_framework_tool(lookup, deps)
+    if lookup_by_key is None and read and not read.arguments.model_fields and callable(read.source):
+        lookup_by_key = may_call_idempotency_key(read.source) or None
     is_first = name not in UNDOABLE_ACTIVITIES  # the workflow sandbox imports the declaration again
     declared: AnyTool = undoable(
         activity.defn(name=name)(do),
@@ -169,10 +180,11 @@ def undoable_tool(
         undo_failed_if=undo_failed_if,
         state=None if state is None else _adapt_read("state", read_framework_tool(state, deps), function),
         restores=restores,
-        lookup=None
-        if lookup is None
-        else _adapt_read("lookup", read_framework_tool(lookup, deps), function, results.store_found),
+        lookup=read and _adapt_read("lookup", read, function, results.store_found),
+        lookup_by_key=lookup_by_key,
         idempotent=idempotent,
+        undo_idempotent=undo_idempotent,
+        creates=creates,
         name=name,
         description=function.description,
         risk=risk,

@@ -37,7 +37,7 @@ _FIXED_OPTIONS = {
 _UNSUPPORTED_OPTIONS = {
     *_FIXED_OPTIONS,
     *("lookup", "state", "system", "repeat", "proves", "late_for", "failed_if", "undo_failed_if"),
-    *("undo_if_unsure", "absence_only_lookup", "resolve_resources"),
+    *("undo_idempotent", "undo_if_unsure", "absence_only_lookup", "resolve_resources"),
 }
 
 
@@ -109,10 +109,9 @@ def undoable_transaction(
             name. Set it if one function is `do` in several steps.
         table: The marker table from `marker_table_ddl`, as `name` or `schema.name`.
         options: Options of `undoable`, such as `undo_args`, `rejected`, `acts_on` and `lock`. Those that describe a
-            provider, such as `lookup` and `idempotent`, do not apply. State whether sagas can share a row:
-            `detect_conflicts=False` if calls are independent, and otherwise `lock` or `effect_id`. Without that, the
-            undo is `unverified` if another saga made an equal call, or has since used a resource in `acts_on`. With
-            `acts_on`, an undo that takes only a row's ID stops with a conflict if an equal call got that ID too.
+            provider, such as `lookup` and `idempotent`, do not apply. One of them must say whether sagas can share a
+            row: `detect_conflicts=False` if calls are independent, `creates=True` if each inserts its own row, and
+            otherwise `effect_id`, or `acts_on` with `lock` or `detect_conflicts`.
 
     Raises:
         ToolRefused: A function or an option is invalid.

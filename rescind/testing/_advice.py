@@ -28,11 +28,6 @@ def explain_duplicate(tool: AnyTool) -> str:
             "`repeat=Repeat.DEDUPLICATED` is false. Send `call.key` to the provider as its idempotency key, or "
             "remove the option and declare a lookup"
         )
-    if get_step_kind(tool).is_idempotence_unknown:
-        return (
-            "`idempotent` is omitted, so the call was repeated. Send the idempotency key to the provider and declare "
-            "`idempotent=True`, or declare `idempotent=False` and a lookup"
-        )
     if tool.lookup:
         return "`idempotent=True` is false. Send the idempotency key to the provider, or declare `idempotent=False`"
     return (
@@ -133,14 +128,10 @@ def explain_broken_undo(step: str, error: str, *, is_unconfirmed: bool) -> str:
 
 def explain_false_decline(tool: AnyTool) -> str:
     """Advise on a step that took a lost response for proof that nothing happened."""
-    kind = get_step_kind(tool)
     problem = (
         "The error counted as a decline, but a 5xx response, a timeout or a lost connection does not prove that "
         "nothing happened"
     )
-    if kind.catch_alls:
-        names = ", ".join(sorted(kind.catch_alls))
-        return f"{problem}. Do not list {names}, and {kind.format_replacement(tool, kind.catch_alls)}"
     if not _is_activity(tool):
         return f"{problem}. {_RAISE}. Raise `Refused` or `NothingHappened` only if the provider has declined"
     return (

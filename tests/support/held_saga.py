@@ -53,7 +53,10 @@ class HeldSaga:
 
 
 async def main(workflow_id: str, path: str) -> None:
-    steps = [undoable(reserve_seat, undo=release_seat), undoable(wait_for_file, undo=forget_file)]
+    steps = [
+        undoable(reserve_seat, undo=release_seat, idempotent=True, undo_idempotent=True, creates=True),
+        undoable(wait_for_file, undo=forget_file, idempotent=True, undo_idempotent=True, creates=True),
+    ]
     plugin = RescindPlugin(steps, ledger=os.environ["RESCIND_LEDGER_DSN"], sweeping=None)
     client = await Client.connect(os.environ["TEMPORAL_ADDRESS"], plugins=[plugin])
     async with Worker(client, task_queue=workflow_id, workflows=[HeldSaga]):

@@ -60,6 +60,7 @@ def may_call_idempotency_key(function: Callable[..., Any]) -> bool:
     outcome is unknown and the next one gets another answer, `protocol/_undo_facts.py` concludes that a deploy has added
     or removed the key. An edit that changes the answer for an unchanged function therefore looks like such a deploy.
     """
+    function = getattr(function, "rescind_source", function)  # `undoable_tool` wraps the author's function
     function = inspect.unwrap(_get_plain_function(function))
     if refers_to_idempotency_key(function):
         return True

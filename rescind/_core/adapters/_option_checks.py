@@ -21,7 +21,9 @@ _FIXES_FOR_TOOL_OPTIONS = {
     "description": "remove it",
 }
 
-_UNDO_OPTIONS = ("undo_args", "undo_if_unsure", "undo_failed_if", "state", "restores")
+_UNDO_OPTIONS = ("undo_args", "undo_if_unsure", "undo_failed_if", "undo_idempotent", "state", "restores")
+
+_STATEMENTS = ("idempotent", "undo_idempotent", "creates", "lookup_by_key")
 
 _NO_UNDO_MESSAGE = (
     "undo is missing; pass undo=... with the compensating activity. If the effect cannot be undone, like an email, "
@@ -40,12 +42,19 @@ def check_options(declare: Callable[P, T]) -> Callable[P, T]:
     @functools.wraps(declare)
     def checked(*args: P.args, **options: P.kwargs) -> T:
         unknown = find_unknown_options(declare.__name__, options, known, _FIXES_FOR_TOOL_OPTIONS)
-        if problems := list(unknown) or list(_find_undo_problems(args, options)):
+        if problems := list(unknown) or [*_find_undo_problems(args, options), *_find_non_bools(options)]:
             do = args[0] if args else options.get("do", declare.__name__)
             raise ToolRefused(str(getattr(do, "__name__", do)), problems)
         return declare(*args, **options)
 
     return checked
+
+
+def _find_non_bools(options: Mapping[str, object]) -> Iterator[str]:
+    """A string such as "no" would count as True."""
+    for option in _STATEMENTS:
+        if not isinstance(options.get(option), bool | None):
+            yield f"{option} must be True or False"
 
 
 def _find_undo_problems(args: Sequence[object], options: Mapping[str, object]) -> Iterator[str]:

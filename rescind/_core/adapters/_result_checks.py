@@ -220,14 +220,18 @@ class StateCheck:
         """Return the step's restoration if the compensation must not run, or raise if an operator must decide."""
         before = receipt.result.state_before
         after = receipt.result.state
-        if (before, after) == (None, None) or get_explicit_undo():  # the workflow's own call runs as written
+        attempt = get_current_attempt()
+        is_unsafe_repeat = attempt is not None and attempt.is_unsafe_repeat
+        if get_explicit_undo() and not is_unsafe_repeat:  # the workflow's own call runs as written
+            return None
+        if (before, after) == (None, None):
             return None
         if after is None:
             raise Refused(
                 f"the state could not be read after the call, so the compensation was not called. {RESOLVE_ADVICE}"
             )
         now = await read_fresh(lambda: self._read(receipt.call), lambda digest: not digest == before == after)
-        is_retry = activity.info().attempt > 1
+        is_retry = is_unsafe_repeat or activity.info().attempt > 1
         if now == before and (now == after or is_retry):
             verb = "called" if now == after else "retried"
             return Restoration.unverified(

@@ -449,6 +449,12 @@ def list_positional_names(function: AnyFunction) -> list[str]:
     return [item.name for item in items if item.kind <= item.POSITIONAL_OR_KEYWORD]
 
 
+def list_positional_only_names(function: AnyFunction) -> list[str]:
+    """Return the names of the parameters before a function's `/`."""
+    items = _read_parameters(function, follow_wrapped=True)
+    return [item.name for item in items if item.kind is item.POSITIONAL_ONLY]
+
+
 def can_take_arguments(function: AnyFunction, counts: range) -> bool:
     """Return whether a function can be called with one of these numbers of positional arguments.
 

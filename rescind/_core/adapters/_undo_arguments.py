@@ -8,13 +8,12 @@ The module has three jobs, and only the first decides what a compensation receiv
    `_detection.py`.
 2. `match_arguments` and `find_undo_args_problem` reject a declaration that cannot work. They run on import and when a
    worker starts, so a stricter check can stop an application that runs today. If in doubt, they accept.
-3. `MatchedArguments.warn_if_misnamed` guesses from similar names that the author meant something else. It only logs.
+3. `MatchedArguments.find_misnamed_parameter` asks for `undo_args` if similar names leave open what the author meant.
 """
 
 from __future__ import annotations
 
 import inspect
-import logging
 import re
 import typing
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -39,8 +38,6 @@ from rescind._core.adapters._step_kind import UndoBinding
 from rescind._core.contract._errors import ToolRefused
 
 UndoArgs = Callable[[Any, Any], object]
-
-_LOG = logging.getLogger(__name__)
 
 _USAGE = "pass undo_args=lambda args, result: [...]"
 
@@ -134,35 +131,27 @@ class MatchedArguments:
                 bindings.append(UndoBinding(parameter.name, "argument", parameter.name))
         return bindings
 
-    def warn_if_misnamed(self, activity_name: str, forward: AdaptedSignature, undo: AnyFunction) -> None:
-        """Log a warning if the parameter that receives the result looks like an argument that the undo does not take.
+    def find_misnamed_parameter(self, forward: AdaptedSignature, undo: AnyFunction) -> str | None:
+        """Describe a parameter that receives the result, but looks like an argument that is not passed.
 
-        If `debit(account, cents)` returns the new balance, `credit(account_id, cents)` credits another account. The
-        same signatures can be correct, so this is neither an error nor a Python warning, which `-W error` makes one.
+        If `debit(account, cents)` returns the new balance, `credit(account_id, cents)` would credit another account.
         """
         taken = {item.name: item for item in self.parameters}
         receiver = taken.get(self.result_name or "")
         if receiver is None:
-            return
+            return None
         for unused in forward.parameters.values():
             if unused.name in taken or not _are_similar(receiver.name, unused.name):
                 continue
             if not _can_mean_argument(receiver.kind, argument=unused.kind, result=forward.returns):
                 continue
-            _LOG.warning(
-                "The undo %(undo)s receives the result of %(do)s as %(name)r, although that name resembles the "
-                "argument %(unused)r, which it does not receive. If it needs that argument, rename the parameter "
-                "to %(unused)r. If it needs the result, pass undo_args=lambda args, result: [%(sources)s] to "
-                "silence this warning.",
-                {
-                    "undo": get_function_name(undo),
-                    "do": activity_name,
-                    "name": receiver.name,
-                    "unused": unused.name,
-                    "sources": ", ".join(self._format_source(name, forward) for name in taken),
-                },
+            sources = ", ".join(self._format_source(name, forward) for name in taken)
+            return (
+                f"the undo {get_function_name(undo)} would receive the call's result as {receiver.name!r}, which "
+                f"resembles the argument {unused.name!r}; rename it to {unused.name!r} if it needs that argument, and "
+                f"otherwise pass undo_args=lambda args, result: [{sources}]"
             )
-            return
+        return None
 
     def _format_source(self, name: str, forward: AdaptedSignature) -> str:
         """Return the expression with which an `undo_args` would fill this parameter."""

@@ -390,7 +390,7 @@ def _compute_declared_id(ledger: WorkerLedger, tool: AnyTool, effect: Incomplete
 
 def _describe_tool(tool: AnyTool, task_queue: str) -> dict[str, JsonValue]:
     """Return the tool's settings under the names that the SQL function `complete_effect` reads."""
-    repeat = choose_repeat(tool, has_own_heartbeats=False)
+    repeat = choose_repeat(tool)
     return {
         "version": tool.version,
         "repeat": repeat.value,

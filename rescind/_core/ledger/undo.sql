@@ -49,12 +49,12 @@ create or replace function is_requested_since(saga_id text, after bigint) return
 $$;
 
 -- Record that a call of the compensation may have taken effect without returning, and that it `ended` by that time. The
--- members of `known` are merged into those of an earlier such call.
+-- members of `known` are merged into those of an earlier such call. An operator's retry covers only that earlier call.
 create or replace function with_unknown_undo(e effect, ended timestamptz, known jsonb) returns effect
 language sql stable as $$
     select with_facts(e, jsonb_build_object('unknown_undo',
         jsonb_strip_nulls(jsonb_build_object('names_key', e.facts -> 'undo_names_key'))
-        || coalesce(e.facts -> 'unknown_undo', '{}') || known || jsonb_build_object('at', ended)))
+        || (coalesce(e.facts -> 'unknown_undo', '{}') - 'is_retry_allowed') || known || jsonb_build_object('at', ended)))
 $$;
 
 -- The facts that concern the compensation's calls for one effect, and not for a second or a corrected one.
@@ -312,6 +312,13 @@ begin
     end if;
     return jsonb_build_object('state', was.state);
 end $$;
+
+-- The seconds since the step's first journal entry. Only an undo that its provider has declined asks for them.
+create or replace function step_age(saga_id text, effect_key text) returns jsonb language sql stable as $$
+    select jsonb_build_object('seconds', coalesce((
+        select extract(epoch from now() - at) from journal
+        where saga = saga_id and body ->> 'key' = effect_key order by n limit 1), 0))
+$$;
 
 -- Move the in-flight deadline of an undo attempt whose code is still running.
 create or replace function extend_undo(saga_id text, effect_key text, attempt_n int, seconds float8) returns jsonb

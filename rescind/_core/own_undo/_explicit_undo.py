@@ -59,6 +59,8 @@ class ExplicitUndoCalls(UndoCalls):
         total = options.schedule_to_close
         elapsed = info.started_time - info.scheduled_time
         self._closes_at = time.monotonic() + (total - elapsed).total_seconds() if total else math.inf
+        if total:  # the whole wait for the provider's delay could leave no time for the repeat
+            self.max_repeat_delay = total.total_seconds() / 2
         self._call_ends_at = math.inf
         self._attempts = 0
 

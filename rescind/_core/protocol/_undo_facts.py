@@ -29,6 +29,7 @@ Had the compensation cancelled the booking and then failed to refund it, the las
 operator would be alerted. Had the customer held that booking before the step, `finds_new_effect` would never be True.
 """
 
+import math
 from dataclasses import dataclass, replace
 from typing import Self
 
@@ -45,6 +46,9 @@ class ToolFacts:
         has_lookup: The step has a lookup.
         is_adapted: The lookup is the application's own function, as declared with `undoable`. Unlike that of a `Tool`,
             which is consistent by contract, it must first show that it can see the effect.
+        is_tool: The step is a `Tool`, whose compensation must be safe to repeat by contract.
+        has_state: `state` is declared, which the compensation reads before each call.
+        is_undo_idempotent: The declared `undo_idempotent`, if any.
         is_authoritative: The lookup is declared authoritative.
         is_transactional: The step and its compensation each commit together with the marker that the lookup reads.
         checks_itself: The compensation reads the provider's state before it changes anything, as that of a `Tool`
@@ -53,7 +57,7 @@ class ToolFacts:
             read the key. None unless the step is `undoable`.
         undo_delay: The declared seconds for which the provider may need to finish an undo, or zero.
         has_effect_id: `effect_id` is declared.
-        states_sharing: `effect_id`, `lock` or `detect_conflicts` is declared.
+        states_sharing: `effect_id`, `lock`, `detect_conflicts` or `creates` is declared.
         states_delay: A `max_provider_delay` above zero is declared.
         states_verify_within: `verify_within` is declared.
         restores_old_value: `restores` is declared.
@@ -61,6 +65,9 @@ class ToolFacts:
 
     has_lookup: bool = False
     is_adapted: bool = False
+    is_tool: bool = False
+    has_state: bool = False
+    is_undo_idempotent: bool | None = None
     is_authoritative: bool = False
     is_transactional: bool = False
     checks_itself: bool = False
@@ -87,6 +94,10 @@ class LedgerFacts:
         is_baseline_stale: Another saga has undone the same effect since the step began.
         is_unprotected: The ledger would not notice another saga that relies on the effect.
         is_system_unknown: `system` is declared, but the step has no record of the system on which it acted.
+        is_undone_by_name: The lookup was down before the call, and the compensation would remove an older record just
+            like a new one.
+        is_old: The call was made so long ago that its provider may have forgotten its key. Finding that out costs a
+            query, so this is False unless the provider has declined the compensation.
         had_lookup: The step had a lookup when it began, or its origin is unknown.
     """
 
@@ -98,6 +109,8 @@ class LedgerFacts:
     is_baseline_stale: bool = False
     is_unprotected: bool = False
     is_system_unknown: bool = False
+    is_undone_by_name: bool = False
+    is_old: bool = False
     had_lookup: bool = True
 
 
@@ -112,6 +125,7 @@ class AttemptFacts:
         sends_key: The compensation has read `idempotency_key()`, in this attempt or in one with an unknown outcome.
             Until a call has returned, it is enough that its code mentions the key.
         repeat_delay: The seconds that must pass between an unknown outcome and the compensation's next call.
+        max_repeat_delay: The longest such wait that the timeout of the workflow's own call allows.
         may_land: A request of the step may still take effect, or its effect may still appear in the lookup.
         is_overdue: The time for verifying the compensation had passed when the lookup began.
     """
@@ -121,6 +135,7 @@ class AttemptFacts:
     rejection: str | None = None
     sends_key: bool = False
     repeat_delay: float = 0
+    max_repeat_delay: float = math.inf
     may_land: bool = False
     is_overdue: bool = False
 
@@ -238,8 +253,12 @@ class UndoFacts:
         """Whether a second call of the compensation is known to do nothing twice."""
         if self.declared.undoes_remainder or self.tool.is_transactional:
             return True
+        if self.is_key_changed:
+            return False
+        if self.tool.is_undo_idempotent is not None:
+            return self.tool.is_undo_idempotent
         # Sending a key is not enough. A provider without idempotency may store it as a reference, and refund twice.
-        return self.declared.is_idempotent and self.attempt.sends_key and not self.is_key_changed
+        return self.declared.is_idempotent and self.attempt.sends_key
 
     @property
     def is_replaced(self) -> bool:

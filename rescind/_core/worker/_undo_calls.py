@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import functools
+import math
 import time
 from contextlib import suppress
 from datetime import datetime, timedelta
@@ -47,6 +48,8 @@ class UndoCalls:
         before: The step's before-image, which for an `undoable` activity may be its baseline.
         reason: Why the step is undone.
         state_fresh_at: When a read of `state` certainly shows the step's call, by `time.monotonic`.
+        is_unsafe_repeat: An earlier call of the compensation has an unknown outcome, and a second may undo twice.
+        max_repeat_delay: See `AttemptFacts`.
         explicit_value: The compensation's encoded return value, if the workflow called it.
         has_compensated: The compensation has returned in this attempt.
         has_found_nothing: The lookup found nothing just before a rollback's call of the compensation.
@@ -62,6 +65,8 @@ class UndoCalls:
         self.before: JsonValue = None
         self.reason: UndoReason | None = None
         self.state_fresh_at = 0.0
+        self.is_unsafe_repeat = False
+        self.max_repeat_delay = math.inf
         self.explicit_value: JsonValue = None
         self.has_compensated = False
         self.has_found_nothing = False
@@ -134,6 +139,7 @@ class UndoCalls:
         context.explicit_undo = explicit
         context.undo_reason = self.reason
         context.is_compensation = True
+        context.is_unsafe_repeat = self.is_unsafe_repeat
         context.provided_keys = self._keys
         limit = self._next_timeout()
         context.read_delays = self._compute_read_delays(limit.total_seconds())
@@ -168,6 +174,13 @@ class UndoCalls:
             else verify_within.total_seconds(),
             undo_deadline=now + limit * 0.8,
         )
+
+    async def fetch_call_age(self) -> float:
+        """Return the seconds since the step's call, or end the attempt if the ledger is unavailable."""
+        try:
+            return await self.runtime.ledger.fetch_step_age(self.runtime.effect_address(self.params))
+        except LedgerUnavailable as error:
+            raise build_ledger_wait(error) from error
 
     async def has_twin(self, receipt: Receipt[Any, Any]) -> bool:
         """Return whether another saga may rely on the step's effect, although the ledger found no conflict."""

@@ -21,12 +21,12 @@ from rescind._core.adapters._declines import (
 from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.contract._errors import truncate_and_escape
 from rescind._core.contract._models import Applied
-from rescind._core.contract._sentences import POSSIBLE_DUPLICATE_MESSAGE
+from rescind._core.contract._sentences import ADVICE_PREFIX, POSSIBLE_DUPLICATE_MESSAGE
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._errors import LedgerUnavailable
 from rescind._core.protocol._evidence import Finding
-from rescind._core.protocol._undo_facts import LookupFacts, UndoFacts
-from rescind._core.protocol._undo_rules import interpret_undo
+from rescind._core.protocol._undo_facts import UndoFacts
+from rescind._core.protocol._undo_rules import interpret_undo, may_remove_unchecked_record, may_undo_twice
 from rescind._core.worker._isolation import format_conflict
 from rescind._core.worker._lookup import Sighting
 from rescind.evidence import Conflict, Refused, Unproven, classify_error
@@ -59,6 +59,18 @@ _BASELINE_DOUBTS = {
         f"compensation was not called. {_RESOLVE_ADVICE}, or `rescind waive` to keep the effect"
     ),
 }
+
+_UNCHECKED_RECORD_MESSAGE = (
+    "the lookup was down before the call, so the effect may have existed already, and the compensation was not called. "
+    f"{_RESOLVE_ADVICE}, or `rescind waive` to keep the effect"
+)
+
+_UNKNOWN_UNDO_MESSAGE = (
+    "a call of the compensation has an unknown outcome, and a repeat could undo the step twice. Check the provider. "
+    f"Run `rescind resolve` if the step is undone, and `rescind retry` if it is not{ADVICE_PREFIX}send "
+    "idempotency_key() from the compensation and declare undo_idempotent=True, or declare undoes_remainder=True if it "
+    "undoes only what remains"
+)
 
 _UNRECORDED_KEY_MESSAGE = (
     "the lookup finds nothing by idempotency key, but the call is not recorded as having sent one. The step may "
@@ -140,7 +152,9 @@ def build_escalation(
     if facts.is_replaced:
         return Conflict(_REPLACED_MESSAGE)
     if finding is Finding.UNCLEAR_OWNER:
-        return sighting.error or UnclearEffect(_explain_unclear_owner(facts.lookup))
+        return sighting.error or UnclearEffect(_explain_unclear_owner(facts))
+    if may_undo_twice(facts):
+        return UnclearEffect(_UNKNOWN_UNDO_MESSAGE)
     # The only case left is an overlapping call. A later lookup may still show that it has undone the step.
     message = (
         f"the workflow called {facts.stored.overlapping_call} itself, which may have undone some or all of this "
@@ -151,11 +165,14 @@ def build_escalation(
     return UndoBlocked(message) if tool.lookup else UnclearEffect(message)
 
 
-def _explain_unclear_owner(lookup: LookupFacts) -> str:
+def _explain_unclear_owner(facts: UndoFacts) -> str:
+    lookup = facts.lookup
     if lookup.may_be_right:
         return _UNRECORDED_KEY_MESSAGE
     if lookup.before and lookup.before.doubt:
         return _BASELINE_DOUBTS[lookup.before.doubt]
+    if may_remove_unchecked_record(facts):
+        return _UNCHECKED_RECORD_MESSAGE
     if lookup.lacks_baseline:
         return _SKIPPED_BASELINE_MESSAGE
     return _EARLIER_EFFECT_MESSAGE

@@ -20,8 +20,6 @@ from temporalio.client import Client, Plugin, WorkflowExecutionStatus
 from temporalio.runtime import LoggingConfig, Runtime, TelemetryConfig, TelemetryFilter
 from temporalio.worker import Worker
 
-from rescind._core.adapters._declaration import get_adapter
-from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.plugin._plugin import RescindPlugin
 from rescind._temporal_compat import get_workflow_name, is_dynamic_workflow
 from rescind.testing import _advice
@@ -186,12 +184,12 @@ async def check_saga(
     )
     points = tuple(map(oracle.evaluate_run, runs))
     http = judge_http_runs(explorer.http_runs, oracle)
-    has_failed = bool(http.wrong) or not all(point.is_right for point in points)
     notes = list[str]()
     if runner.stopped_by:
         notes.append("stopped early, because a compensation keeps failing")
     elif Fault.HTTP_ERROR in faults:
         notes += _summarize_http_runs(http, list_unreached_steps(runner.finished), skipped_clients)
+    broken_undos = find_broken_undos(run.injector.undos for run in (baseline, *runs))
     return SagaCheck(
         workflow=name,
         steps=tuple(baseline.injector.steps.values()),
@@ -200,30 +198,13 @@ async def check_saga(
         seconds=time.monotonic() - started,
         without_faults=tuple(call.description for call in baseline.bypassed),
         varying=tuple(dict.fromkeys(change for outcome in explorer.outcomes for change in outcome.varying)),
-        _warnings=tuple(dict.fromkeys([*_iter_warnings([baseline, *runs]), *http.warnings])),
-        _likely_causes=_list_misplaced_parameters([baseline, *runs]) if has_failed else (),
+        _warnings=tuple(dict.fromkeys([*broken_undos.values(), *http.warnings])),
         _notes=tuple(notes),
         _passed_with_operator=sum(
             bool(point.found is RunVerdict.TOLD or run.sagas.alerts or run.sagas.unrepeated)
             for point, run in zip(points, runs, strict=True)
             if point.is_right
         ),
-    )
-
-
-def _iter_warnings(runs: Sequence[RunResult]) -> Iterator[str]:
-    for run in runs:
-        for tool in run.injector.tools.values():
-            yield from get_step_kind(tool).iter_catch_all_warnings(tool)
-    yield from find_broken_undos(run.injector.undos for run in runs).values()
-
-
-def _list_misplaced_parameters(runs: Sequence[RunResult]) -> tuple[str, ...]:
-    """Repeat the warnings from the steps' import, because a wrong argument would explain most failures."""
-    adapters = filter(None, (get_adapter(tool) for run in runs for tool in run.injector.tools.values()))
-    declarations = (adapter.declared for adapter in dict.fromkeys(adapters))
-    return tuple(
-        dict.fromkeys(text for each in declarations for text in each.describe_misplaced_parameters())
     )
 
 
@@ -287,8 +268,7 @@ async def _run_baseline(runner: FaultRunner, name: str) -> tuple[RunResult, Expe
         )
         is_unexplained = any(run.has_timed_out and not _awaits_approval(run) for run in (first, second))
         advice = f" {TIMEOUT_ADVICE}." if is_unexplained else ""
-        message = f"In the baseline run, workflow {name} {problem}.{advice} No faults were injected"
-        raise SagaNotTried("\n".join([*_list_misplaced_parameters([first, second]), message]))
+        raise SagaNotTried(f"In the baseline run, workflow {name} {problem}.{advice} No faults were injected")
     runner.baseline_seconds = first.injector.durations
     return first, expected
 

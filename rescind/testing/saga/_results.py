@@ -155,7 +155,6 @@ class SagaCheck:
     without_faults: tuple[str, ...] = ()
     _passed_with_operator: int = field(default=0, repr=False, compare=False)
     _warnings: tuple[str, ...] = field(default=(), repr=False, compare=False)
-    _likely_causes: tuple[str, ...] = field(default=(), repr=False, compare=False)
     _notes: tuple[str, ...] = field(default=(), repr=False, compare=False)
 
     @property
@@ -172,8 +171,7 @@ class SagaCheck:
 
     def __str__(self) -> str:
         warnings = (f"WARN {warning}" for warning in self._warnings)
-        causes = (f"WARN {cause}" for cause in self._likely_causes)
-        return "\n".join([*causes, *format_result_rows(self.points), *warnings, self._summary])
+        return "\n".join([*format_result_rows(self.points), *warnings, self._summary])
 
     def as_markdown(self) -> str:
         """Return the results as a Markdown table."""
@@ -185,8 +183,7 @@ class SagaCheck:
         ]
         head = ["| | Fault | External state | Workflow status |", "|---|---|---|---|"]
         warnings = (f"\n{_MARKDOWN_MARKS['WARN']}: {escape_markdown(warning)}" for warning in self._warnings)
-        causes = (f"{_MARKDOWN_MARKS['WARN']}: {escape_markdown(cause)}\n" for cause in self._likely_causes)
-        return "\n".join([*causes, *head, *rows, *warnings, "", self._summary, ""])
+        return "\n".join([*head, *rows, *warnings, "", self._summary, ""])
 
     @property
     def _summary(self) -> str:
@@ -229,8 +226,7 @@ class SagaNotWhole(RescindError, AssertionError):
     """At least one fault injection run failed or timed out. `check` holds all results."""
 
     def __init__(self, check: SagaCheck) -> None:
-        causes = check._likely_causes  # pyright: ignore[reportPrivateUsage]  # noqa: SLF001  (no public name)
-        rows = "\n".join([*causes, *format_result_rows(check.wrong)])
+        rows = "\n".join(format_result_rows(check.wrong))
         marks = Counter(map(_choose_mark, check.wrong))
         findings = {
             "BAD": f"failed at {marks['BAD']} of {len(check.points)} fault points",

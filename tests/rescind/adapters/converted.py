@@ -71,9 +71,23 @@ ACTIVITIES = [
     hand_over_key,
 ]
 
-undoable(reserve_seat, undo="release_seat", undo_if_unsure=True, rejected=["Declined"])
 undoable(
-    Printer.print_badge, undo=Printer.shred_badge, undo_args=lambda _, badge: [badge], refused=["Declined"]
+    reserve_seat,
+    undo="release_seat",
+    undo_if_unsure=True,
+    rejected=["Declined"],
+    idempotent=True,
+    undo_idempotent=True,
+    creates=True,
+)
+undoable(
+    Printer.print_badge,
+    undo=Printer.shred_badge,
+    undo_args=lambda _, badge: [badge],
+    refused=["Declined"],
+    idempotent=True,
+    undo_idempotent=True,
+    creates=True,
 )
 
 

@@ -128,7 +128,14 @@ def pass_both(args: Any, paid: Any) -> list[Any]:
 def test_call_names_another_effect_only_if_it_replaces_the_id(
     undo_args: Any, result: Any, overlaps: Any
 ) -> None:
-    undoable(Accounts.charge, undo="refund", undo_args=undo_args)
+    undoable(
+        Accounts.charge,
+        undo="refund",
+        undo_args=undo_args,
+        idempotent=True,
+        undo_idempotent=True,
+        creates=True,
+    )
     check_overlaps(build_undo(result=result), *overlaps)
 
 
@@ -159,7 +166,15 @@ def test_declaration_decides_which_effect_a_call_names(
 
 
 def test_call_is_not_ruled_out_by_the_id_of_a_missing_result() -> None:
-    undoable(Accounts.charge, undo="refund", undo_args=pass_result, effect_id=lambda _, paid: f"pay/{paid}")
+    undoable(
+        Accounts.charge,
+        undo="refund",
+        undo_args=pass_result,
+        effect_id=lambda _, paid: f"pay/{paid}",
+        idempotent=True,
+        undo_idempotent=True,
+        creates=True,
+    )
     (declaration,) = find_compensated_tools(None, "refund").values()
     assert StepUndo(declaration, REQUEST, None).compare(make_call("p1", 100)) is Overlap.POSSIBLE
 
@@ -177,7 +192,7 @@ def test_step_without_a_readable_request_or_a_needed_result_matches_no_call() ->
 
 
 def test_worker_matches_a_named_undo_by_its_registered_parameters() -> None:
-    undoable(Accounts.charge, undo="refund")
+    undoable(Accounts.charge, undo="refund", idempotent=True, undo_idempotent=True, creates=True)
     (tool,) = build_undoable_tools(Accounts().activities)
     assert matches(make_call("ada", 700, "rollback"), registered=tool)
     assert matches(make_call("ada", 700), registered=tool)
@@ -200,7 +215,9 @@ def test_remote_call_matches_only_with_the_target_and_arguments_of_the_undo(opti
 
 def test_activity_and_nexus_operation_of_one_name_compensate_different_tools() -> None:
     Accounts().declare()
-    undoable_remote("charge", undo="refund", idempotent=True, service="Bank")
+    undoable_remote(
+        "charge", undo="refund", idempotent=True, service="Bank", undo_idempotent=True, creates=True
+    )
     calls = [(None, "refund"), ("Bank", "refund"), ("Shop", "refund"), (None, "charge")]
     found = [list(find_compensated_tools(*call)) for call in calls]
     assert found == [["activity.charge"], ["remote.bank.charge"], [], []]
@@ -208,7 +225,7 @@ def test_activity_and_nexus_operation_of_one_name_compensate_different_tools() -
 
 @pytest.mark.parametrize(("undo", "named"), [(Accounts.refund, REQUEST), ("refund", {})])
 def test_arguments_are_named_only_by_a_declared_signature(undo: Any, named: Any) -> None:
-    undoable(Accounts.charge, undo=undo)
+    undoable(Accounts.charge, undo=undo, idempotent=True, undo_idempotent=True, creates=True)
     (declaration,) = find_compensated_tools(None, "refund").values()
     assert name_arguments(make_call("ada", 700), declaration) == named
 

@@ -49,7 +49,7 @@ async def test_undo_receives_its_arguments_and_a_key_of_its_own(undo_args: Any, 
     async def refund(account: str, fee: Any = 0, cents: int = 1) -> None:
         refunds.append((account, fee, cents, idempotency_key()))
 
-    tool = undoable(debit, undo=refund, undo_args=undo_args)
+    tool = undoable(debit, undo=refund, undo_args=undo_args, idempotent=True, creates=True)
     assert (await do_and_undo(tool, account="ada", cents=4200), refunds) == (
         Grade.UNVERIFIED,
         [(*expected, "rsc-2")],
@@ -110,7 +110,15 @@ def test_most_specific_listed_error_type_decides_and_other_errors_prove_nothing(
 
     invalid = define("Invalid")
     busy = define("Busy", invalid)
-    tool = undoable(Bank.charge, undo=lambda: None, rejected=[invalid, "Declined"], refused=[busy])
+    tool = undoable(
+        Bank.charge,
+        undo=lambda: None,
+        rejected=[invalid, "Declined"],
+        refused=[busy],
+        idempotent=True,
+        undo_idempotent=True,
+        creates=True,
+    )
     cases = [
         (invalid(), REFUSED),
         (define("Subclass", invalid)(), REFUSED),

@@ -54,7 +54,9 @@ def declare_step(words: str) -> Any:
     if kind in ("tool", "undoable"):
         return declare(kind, **{option[1:]: option[0] == "+" for option in options})
     service = "Bank" if kind == "nexus" else None
-    undoable_remote("Charge", service=service, undo="Refund", lookup="Find", idempotent=True)
+    undoable_remote(
+        "Charge", service=service, undo="Refund", lookup="Find", idempotent=True, undo_idempotent=True
+    )
     return find_remote_declaration(service, "Charge", "bank").tool
 
 

@@ -66,7 +66,7 @@ async def test_remote_lookup_is_wrapped_only_with_exactly_the_wrappers_fields(
     async def invoke(*_: Any) -> Any:
         return value
 
-    undoable_remote("pay", undo="refund", lookup="find", idempotent=True)
+    undoable_remote("pay", undo="refund", lookup="find", idempotent=True, undo_idempotent=True)
     tool = REMOTE_DECLARATIONS["remote.pay"].build_tool(invoke)
     found = await tool.lookup(Call[tool.request_type](request=tool.request_type(), key="1", undo_key="2"))
     assert ((found.result.value, found.partial) if isinstance(found, Applied) else type(found)) == expected

@@ -92,7 +92,13 @@ async def test_every_function_runs_on_the_registered_instance(kind: type[Payment
 
 async def test_state_runs_on_the_instance_of_a_declared_bound_activity() -> None:
     payments = Payments()
-    tool = undoable(payments.charge, undo=Payments.undo, state=Payments.state, acts_on=["payments/{order}"])
+    tool = undoable(
+        payments.charge,
+        undo=Payments.undo,
+        state=Payments.state,
+        acts_on=["payments/{order}"],
+        idempotent=True,
+    )
     call = Call[tool.request_type](request={"order": "o-1"}, key="key", undo_key="undo-key")
     await ActivityEnvironment().run(tool.lookup, call.model_copy(update={"before": None}))
     await ActivityEnvironment().run(tool.forward, call)
@@ -114,11 +120,25 @@ def test_method_needs_an_instance_among_the_workers_activities(option: str) -> N
 
 def test_remote_declaration_rejects_a_method_without_an_instance() -> None:
     with pytest.raises(ToolRefused, match="instance"):
-        undoable_remote("Charge", undo="Refund", undo_args=Payments.undo_args, idempotent=True)
+        undoable_remote(
+            "Charge",
+            undo="Refund",
+            undo_args=Payments.undo_args,
+            idempotent=True,
+            undo_idempotent=True,
+            creates=True,
+        )
 
 
 def test_only_a_worker_matches_an_own_call_if_undo_args_uses_its_instance() -> None:
-    undoable(Payments.charge, undo=Payments.undo, undo_args=Payments.undo_args)
+    undoable(
+        Payments.charge,
+        undo=Payments.undo,
+        undo_args=Payments.undo_args,
+        idempotent=True,
+        undo_idempotent=True,
+        creates=True,
+    )
     step = UNDOABLE_ACTIVITIES["charge"], {"order": "o-1"}, {"value": "pay-1"}
     call = CompensationCall(name="undo", service=None, target="queue", arguments=["pay-1"])
     assert StepUndo(*step, *build_undoable_tools([Payments().charge])).matches(call, "queue")

@@ -70,8 +70,11 @@ async def drop_note(fare: Fare) -> None:
 
 
 TOOLS = [
-    *(undoable(each, undo=void_fare, idempotent=True) for each in (quote_fare, collect_fare, pay_fare)),
-    undoable_tool(note_fare, undo=drop_note, failed_if=lambda _: False),
+    *(
+        undoable(each, undo=void_fare, idempotent=True, undo_idempotent=True, creates=True)
+        for each in (quote_fare, collect_fare, pay_fare)
+    ),
+    undoable_tool(note_fare, undo=drop_note, failed_if=lambda _: False, undo_idempotent=True, creates=True),
 ]
 client = define_client(TOOLS, scope="module")
 

@@ -54,7 +54,10 @@ def derive(tool: Any, result: Any = "pay-1") -> Any:
     ],
 )
 def test_one_required_parameter_without_an_argument_receives_the_result(undo: Any, expected: Any) -> None:
-    assert derive(undoable(define_charge(), undo=undo)) == expected
+    assert (
+        derive(undoable(define_charge(), undo=undo, idempotent=True, undo_idempotent=True, creates=True))
+        == expected
+    )
 
 
 @pytest.mark.parametrize(
@@ -95,7 +98,7 @@ def refund_cents(cents: str) -> None: ...
 @pytest.mark.parametrize("undo", [refund_cents, lambda payment, amount: None, lambda *payments: None])
 def test_mistyped_or_ambiguous_parameter_does_not_receive_the_result(undo: Any) -> None:
     with pytest.raises(ToolRefused, match="undo_args"):
-        undoable(define_charge(), undo=undo)
+        undoable(define_charge(), undo=undo, idempotent=True, undo_idempotent=True, creates=True)
 
 
 @pytest.mark.parametrize(
@@ -111,7 +114,20 @@ def test_mistyped_or_ambiguous_parameter_does_not_receive_the_result(undo: Any) 
     ],
 )
 def test_only_a_collection_from_undo_args_is_unpacked(undo_args: Any, result: Any, expected: Any) -> None:
-    assert derive(undoable(define_charge(Any), undo=lambda *_: None, undo_args=undo_args), result) == expected
+    assert (
+        derive(
+            undoable(
+                define_charge(Any),
+                undo=lambda *_: None,
+                undo_args=undo_args,
+                idempotent=True,
+                undo_idempotent=True,
+                creates=True,
+            ),
+            result,
+        )
+        == expected
+    )
 
 
 class Receipt(NamedTuple):
@@ -136,7 +152,20 @@ def test_collection_is_one_argument_if_the_undo_is_annotated_with_it(
     def refund(payment: Any) -> None: ...
 
     refund.__annotations__["payment"] = kind
-    assert derive(undoable(define_charge(Any), undo=refund, undo_args=undo_args), ["a"]) == expected
+    assert (
+        derive(
+            undoable(
+                define_charge(Any),
+                undo=refund,
+                undo_args=undo_args,
+                idempotent=True,
+                undo_idempotent=True,
+                creates=True,
+            ),
+            ["a"],
+        )
+        == expected
+    )
 
 
 @pytest.mark.parametrize(
@@ -151,7 +180,13 @@ def test_collection_is_one_argument_if_the_undo_is_annotated_with_it(
 def test_remote_undo_receives_the_result_only_if_it_cannot_take_the_arguments(
     undo: Any, expected: Any, is_ambiguous: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
-    undoable_remote(define_charge(), undo=activity.defn(name="refund")(undo), idempotent=True)
+    undoable_remote(
+        define_charge(),
+        undo=activity.defn(name="refund")(undo),
+        idempotent=True,
+        undo_idempotent=True,
+        creates=True,
+    )
     assert REMOTE_DECLARATIONS["remote.charge"].derive_undo_arguments(REQUEST, "pay-1") == expected
     assert bool(caplog.records) == is_ambiguous
 
@@ -162,13 +197,27 @@ def test_nexus_undo_receives_the_result_if_that_is_its_input_type() -> None:
         charge: nexusrpc.Operation[Payment, str]
         refund: nexusrpc.Operation[str, None]
 
-    undoable_remote(Payments.charge, undo=Payments.refund, service=Payments, idempotent=True)
+    undoable_remote(
+        Payments.charge,
+        undo=Payments.refund,
+        service=Payments,
+        idempotent=True,
+        undo_idempotent=True,
+        creates=True,
+    )
     declared = REMOTE_DECLARATIONS["remote.payments.charge"]
     assert declared.derive_undo_arguments({}, "pay-1") == ["pay-1"]
 
 
 def test_remote_undo_args_are_not_unpacked_from_a_string() -> None:
-    undoable_remote("Charge", undo="Refund", undo_args=lambda _, result: result, idempotent=True)
+    undoable_remote(
+        "Charge",
+        undo="Refund",
+        undo_args=lambda _, result: result,
+        idempotent=True,
+        undo_idempotent=True,
+        creates=True,
+    )
     assert REMOTE_DECLARATIONS["remote.charge"].derive_undo_arguments({}, "pay-1") == ["pay-1"]
 
 
@@ -184,7 +233,13 @@ def test_remote_undo_args_are_not_unpacked_from_a_string() -> None:
 )
 def test_declared_undo_decides_what_its_mock_receives(declared: Any, mock: Any, expected: Any) -> None:
     charge, define = define_charge(), activity.defn(name="refund")
-    undoable(charge, undo=define(declared) if declared else "refund")
+    undoable(
+        charge,
+        undo=define(declared) if declared else "refund",
+        idempotent=True,
+        undo_idempotent=True,
+        creates=True,
+    )
     assert derive(*build_undoable_tools([charge, define(mock)])) == expected
 
 
@@ -193,7 +248,13 @@ def test_declared_undo_decides_what_its_mock_receives(declared: Any, mock: Any, 
     [(["pay-1"], True, True), (["pay-1", "late"], False, True), (["pay-2"], False, False)],
 )
 def test_own_call_is_matched_by_the_result(arguments: Any, is_undo: bool, is_undo_with_more: bool) -> None:
-    undoable(define_charge(), undo=activity.defn(name="refund")(lambda payment, reason="saga": None))
+    undoable(
+        define_charge(),
+        undo=activity.defn(name="refund")(lambda payment, reason="saga": None),
+        idempotent=True,
+        undo_idempotent=True,
+        creates=True,
+    )
     undo = StepUndo(UNDOABLE_ACTIVITIES["charge"], REQUEST, {"value": "pay-1"})
     call = CompensationCall(name="refund", service=None, target="queue", arguments=arguments)
     assert undo.matches(call, "queue") == is_undo

@@ -60,7 +60,7 @@ def test_parameter_that_resembles_an_unused_argument_is_warned_of_once(
     caplog: pytest.LogCaptureFixture, argument: str, parameter: str
 ) -> None:
     do, undo = define("debit", int, **{argument: int}), define("credit", **{parameter: int})
-    undoable(do, undo=undo)
+    undoable(do, undo=undo, idempotent=True, undo_idempotent=True, creates=True)
     build_undoable_tools([do, undo])
     assert list_warned(caplog) == [(parameter, argument)]
 
@@ -82,7 +82,13 @@ def test_parameter_that_resembles_an_unused_argument_is_warned_of_once(
 def test_common_correct_pair_is_silent(
     caplog: pytest.LogCaptureFixture, arguments: Any, returns: Any, parameters: Any
 ) -> None:
-    undoable(define("do", returns, **arguments), undo=define("undo", **parameters))
+    undoable(
+        define("do", returns, **arguments),
+        undo=define("undo", **parameters),
+        idempotent=True,
+        undo_idempotent=True,
+        creates=True,
+    )
     assert not caplog.records
 
 
@@ -120,10 +126,25 @@ def test_every_kind_of_step_is_warned_of_unless_it_has_undo_args(
 def test_tools_command_shows_each_binding() -> None:
     def refund(payment: str, reason: str = "rollback", amount: int = 0) -> None: ...
 
-    undoable_remote("reserve", undo="release", parameters=["sku"], idempotent=True)
+    undoable_remote(
+        "reserve", undo="release", parameters=["sku"], idempotent=True, undo_idempotent=True, creates=True
+    )
     tools = [
-        undoable(define("charge", str, order=str, amount=int), undo=refund),
-        undoable(define("hold", str), undo=define("free", seat=str), undo_args=lambda _, result: [result]),
+        undoable(
+            define("charge", str, order=str, amount=int),
+            undo=refund,
+            idempotent=True,
+            undo_idempotent=True,
+            creates=True,
+        ),
+        undoable(
+            define("hold", str),
+            undo=define("free", seat=str),
+            undo_args=lambda _, result: [result],
+            idempotent=True,
+            undo_idempotent=True,
+            creates=True,
+        ),
         undoable(define("mail"), undo=None, risk=Risk.HIGH),
         REMOTE_DECLARATIONS["remote.reserve"].tool,
         MAKE_THING,

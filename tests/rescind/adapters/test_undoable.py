@@ -79,8 +79,15 @@ async def strike_out(to: str) -> Restoration:
     return Restoration.exact()
 
 
-undoable(register, undo=strike_out)
-SEND = undoable(send, undo=call_back, undo_args=lambda args, _: [args.parcel.to], lookup=find)
+undoable(register, undo=strike_out, idempotent=True, undo_idempotent=True, creates=True)
+SEND = undoable(
+    send,
+    undo=call_back,
+    undo_args=lambda args, _: [args.parcel.to],
+    lookup=find,
+    idempotent=False,
+    lookup_by_key=False,
+)
 
 
 def call(**request: Any) -> Any:
@@ -195,7 +202,7 @@ def test_invalid_declaration_is_rejected_and_registers_no_tool(do: Any, undo: An
     """It is refused when the module is imported, and leaves no tool behind."""
     known = dict(UNDOABLE_ACTIVITIES)
     with pytest.raises(ToolRefused) as refused:
-        undoable(do, undo=undo)
+        undoable(do, undo=undo, idempotent=True, undo_idempotent=True, creates=True)
     assert words in str(refused.value)
     assert known == UNDOABLE_ACTIVITIES
 

@@ -293,19 +293,25 @@ TOOLS = [
         acts_on=("texts/{world}/{name}",),
         detect_conflicts=True,
     ),
-    undoable(borrow, undo=bring_back),
-    undoable_tool(hand_back, undo=unpin, failed_if=lambda _: False),
+    undoable(borrow, undo=bring_back, idempotent=True, undo_idempotent=True, creates=True),
+    undoable_tool(hand_back, undo=unpin, failed_if=lambda _: False, undo_idempotent=True, creates=True),
     undoable_tool(
         langchain_tool(hand_back_pair, response_format="content_and_artifact"),
         undo=unpin,
         failed_if=lambda _: False,
+        undo_idempotent=True,
+        creates=True,
     ),
-    undoable_tool(pin, undo=unpin, refused=[LookupError], failed_if=lambda _: False),
+    undoable_tool(
+        pin, undo=unpin, refused=[LookupError], failed_if=lambda _: False, undo_idempotent=True, creates=True
+    ),
     undoable_tool(
         save_note,
         undo=unpin,
         undo_args=lambda args, result: [args.world, result["id"]],
         failed_if=lambda result: result == "Error: exists",
+        undo_idempotent=True,
+        creates=True,
     ),
     undoable_tool(
         set_status,
@@ -313,7 +319,16 @@ TOOLS = [
         undo_args=lambda args, result: [args.world, result],
         failed_if=lambda _: False,
         acts_on=("tickets/{world}",),
+        undo_idempotent=True,
+        creates=True,
     ),
     undoable_tool(PydanticTool(send_email, requires_approval=True), undo=None, risk=Risk.HIGH),
-    undoable_tool(PydanticTool(set_label), undo=remove_label, acts_on=("label",), lock=True),
+    undoable_tool(
+        PydanticTool(set_label),
+        undo=remove_label,
+        acts_on=("label",),
+        lock=True,
+        undo_idempotent=True,
+        creates=True,
+    ),
 ]

@@ -188,7 +188,9 @@ def test_tool_without_result_check_logs_one_warning(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     name = wrap(book).name
-    undoable_tool(book, name=name, undo=lambda: None)  # as the workflow sandbox does
+    undoable_tool(
+        book, name=name, undo=lambda: None, undo_idempotent=True, creates=True
+    )  # as the workflow sandbox does
     for option in ("failed_if", "state", "lookup"):
         wrap(book, acts_on=("days/{day}",), **{option: lambda day: None})
     assert ["failed_if=" in message for message in caplog.messages] == [True]

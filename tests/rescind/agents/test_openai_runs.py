@@ -54,7 +54,14 @@ async def tip_porter(world: str, currency: Currency) -> None:
 
 
 TIP = undoable(tip_porter, undo=None, risk=Risk.HIGH)
-HOLD = undoable(hold_cabin, undo=free_cabin, failed_if=lambda result: result == "error")
+HOLD = undoable(
+    hold_cabin,
+    undo=free_cabin,
+    failed_if=lambda result: result == "error",
+    idempotent=True,
+    undo_idempotent=True,
+    creates=True,
+)
 TEXT = undoable(text_guest, undo=None, risk=Risk.HIGH)
 TOOLS = [toy.MAKE_THING, toy.TELL_WORLD]
 

@@ -97,8 +97,16 @@ undoable(
     idempotent=True,
     rejected=[DeclinedError],
     undo_retries=Retries(tries=10_000),
+    lookup_by_key=False,
 )
-undoable(book_table, undo=cancel_table, idempotent=False, rejected=[DeclinedError])
+undoable(
+    book_table,
+    undo=cancel_table,
+    idempotent=False,
+    rejected=[DeclinedError],
+    undo_idempotent=True,
+    creates=True,
+)
 
 
 @pytest.fixture(scope="module")

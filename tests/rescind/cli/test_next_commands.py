@@ -63,9 +63,22 @@ async def find_payout(order: str) -> bool | Applied[bool] | None:
     return f"pay {order}" in BOOKS or None
 
 
-undoable(charge_rent, undo=refund_rent, max_provider_delay=SECOND / 5)
 undoable(
-    pay_owner, undo=recall_payout, lookup=find_payout, rejected=["Closed"], max_provider_delay=SECOND / 5
+    charge_rent,
+    undo=refund_rent,
+    max_provider_delay=SECOND / 5,
+    idempotent=True,
+    undo_idempotent=True,
+    creates=True,
+)
+undoable(
+    pay_owner,
+    undo=recall_payout,
+    lookup=find_payout,
+    rejected=["Closed"],
+    max_provider_delay=SECOND / 5,
+    idempotent=False,
+    lookup_by_key=False,
 )
 
 

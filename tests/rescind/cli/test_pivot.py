@@ -80,7 +80,7 @@ async def capture_funds(order: str) -> None:
     act("capture", order)
 
 
-undoable(reserve_funds, undo=release_funds, idempotent=True)
+undoable(reserve_funds, undo=release_funds, idempotent=True, undo_idempotent=True, creates=True)
 undoable(
     ship_goods,
     undo=None,

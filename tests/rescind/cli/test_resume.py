@@ -105,7 +105,7 @@ async def find_postage() -> str | None:
 
 
 STEPS = [take_payment, buy_postage, send_letter, call_courier]
-undoable(book_van, undo=cancel_van, idempotent=True)
+undoable(book_van, undo=cancel_van, idempotent=True, undo_idempotent=True, creates=True)
 undoable(take_payment, undo=None, risk=Risk.HIGH, idempotent=True)
 undoable(send_letter, undo=None, risk=Risk.HIGH, idempotent=True)
 undoable(buy_postage, undo=None, risk=Risk.HIGH, idempotent=True, lookup=find_postage, rejected=["Declined"])

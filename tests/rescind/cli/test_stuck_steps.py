@@ -76,6 +76,8 @@ undoable(
     undo_args=lambda args, payment: [args.order.number, payment],
     idempotent=True,
     rejected=[DeclinedError],
+    undo_idempotent=True,
+    creates=True,
 )
 
 

@@ -80,7 +80,7 @@ async def free_seat(name: Sensitive[str]) -> None:
     pass
 
 
-undoable(hold_seat, undo=free_seat, idempotent=True)
+undoable(hold_seat, undo=free_seat, idempotent=True, undo_idempotent=True, creates=True)
 
 
 @dataclass

@@ -52,7 +52,9 @@ def test_tool_aliases_set_same_fields_and_survive_revalidation() -> None:
 
 def test_undoable_with_classifier() -> None:
     """`classify_error` replaces the adapter's default classifier."""
-    tool = undoable(_ignore, undo="restore", classify_error=_classify)
+    tool = undoable(
+        _ignore, undo="restore", classify_error=_classify, idempotent=True, undo_idempotent=True, creates=True
+    )
     del UNDOABLE_ACTIVITIES[_ignore.__name__]
     assert tool.proves is _classify
 

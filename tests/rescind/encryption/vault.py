@@ -132,7 +132,7 @@ async def release_card(card: Card, cvv: Sensitive[str]) -> None:
         raise ApplicationError(f"PLANTED-release {card} {cvv}")
 
 
-undoable(hold_card, undo=release_card)
+undoable(hold_card, undo=release_card, idempotent=True, undo_idempotent=True, creates=True)
 
 
 @workflow.defn(sandboxed=False)

@@ -72,6 +72,9 @@ def test_declared_types_and_classifier_see_the_drivers_error(fail: Fail) -> None
         undo=lambda: None,
         rejected=[psycopg.errors.CheckViolation],
         classify_error=lambda error: NOTHING if isinstance(error, psycopg.Error) else None,
+        idempotent=True,
+        undo_idempotent=True,
+        creates=True,
     )
     assert get_step_kind(tool).is_rejection(fail("check_violation"))
     assert classify_error(fail("check_violation"), tool.proves) == REFUSED

@@ -267,7 +267,7 @@ def refund(payment: str) -> None:
     remove(payment)
 
 
-undoable(ship, undo=recall, idempotent=True, undoes_remainder=True, classify_error=http.proves)
+undoable(ship, undo=recall, idempotent=True, undoes_remainder=True, classify_error=http.proves, creates=True)
 ACTIVITIES += [pay_without_declaration, confirm, ship, recall, pay_for_customer, refund]
 
 

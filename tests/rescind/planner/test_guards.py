@@ -90,7 +90,13 @@ def test_activitys_defaults_do_not_hide_a_repeat(given, is_repeat):
 
     async def undo() -> None: ...
 
-    tool = undoable(activity.defn(name="check_in_bag")(act), undo=activity.defn(name="return_bag")(undo))
+    tool = undoable(
+        activity.defn(name="check_in_bag")(act),
+        undo=activity.defn(name="return_bag")(undo),
+        idempotent=True,
+        undo_idempotent=True,
+        creates=True,
+    )
     del UNDOABLE_ACTIVITIES["check_in_bag"]
     done = {"id": "done", "tool": tool.name, "arguments": {"bag": {"kilos": 20}}}
     result = replan([done | {"id": "again", "arguments": done["arguments"] | given}], done=done, tools=[tool])

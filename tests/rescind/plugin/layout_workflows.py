@@ -35,7 +35,14 @@ class Depot:
         return [self.hold_crate, self.free_crate]
 
 
-undoable(Depot.hold_crate, undo=Depot.free_crate, undo_if_unsure=True)
+undoable(
+    Depot.hold_crate,
+    undo=Depot.free_crate,
+    undo_if_unsure=True,
+    idempotent=True,
+    undo_idempotent=True,
+    creates=True,
+)
 
 
 @workflow.defn

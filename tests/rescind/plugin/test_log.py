@@ -122,7 +122,9 @@ class Printer:
         pass
 
 
-PRINT_RECEIPT = undoable(Printer.print_receipt, undo=Printer.void_receipt, idempotent=True)
+PRINT_RECEIPT = undoable(
+    Printer.print_receipt, undo=Printer.void_receipt, idempotent=True, undo_idempotent=True, creates=True
+)
 
 
 @pytest.mark.parametrize("has_instance", [True, False])

@@ -103,7 +103,7 @@ async def find_room(world: str) -> str | None:
     return "room" if WORLDS[world].owner("room") == idempotency_key() else None
 
 
-undoable(book_room, undo=cancel_room, lookup=find_room, idempotent=True)
+undoable(book_room, undo=cancel_room, lookup=find_room, idempotent=True, lookup_by_key=True)
 
 
 @workflow.defn(sandboxed=False)

@@ -69,7 +69,15 @@ async def encode_video(world: str, name: str) -> str:
 
 ACTIVITIES = [boot_server, boot_server_in_thread, stop_server, encode_video]
 for step in (boot_server, boot_server_in_thread):  # the default grace period is a few seconds
-    undoable(step, undo=stop_server, idempotent=False, timeout=SECOND, undo_timeout=SECOND)
+    undoable(
+        step,
+        undo=stop_server,
+        idempotent=False,
+        timeout=SECOND,
+        undo_timeout=SECOND,
+        undo_idempotent=True,
+        creates=True,
+    )
 
 
 @workflow.defn(sandboxed=False)

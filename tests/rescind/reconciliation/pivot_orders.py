@@ -111,7 +111,9 @@ async def burn_far(item: Item) -> str:
 _FAR: dict[str, Any] = {"idempotent": False, "rejected": ["Declined"], "task_queue": PROVIDER_QUEUE}
 _NEXUS: dict[str, Any] = {"idempotent": True, "refused": ["Declined"], "service": Courier}
 
-undoable(post_item, undo=recall_item, idempotent=False, rejected=["Declined"])
+undoable(
+    post_item, undo=recall_item, idempotent=False, rejected=["Declined"], undo_idempotent=True, creates=True
+)
 undoable(burn_item, undo=None, risk=Risk.HIGH)
 undoable_remote(post_far, undo=recall_far, **_FAR)
 undoable_remote(burn_far, undo=None, risk=Risk.HIGH, **_FAR)

@@ -211,6 +211,9 @@ async def test_confirmed_id_of_a_keyless_call_is_recorded_and_decides_no_conflic
         activity.defn(name=f"pay_{is_keyed}")(pay),
         undo=activity.defn(name=f"refund_{is_keyed}")(refund),
         undo_args=lambda _, payment: [payment],
+        idempotent=True,
+        undo_idempotent=True,
+        creates=True,
     )
     stage.register(tool)
     sagas = [await stage.add("intended", owner="gone", tool=tool, isolation=StepIsolation()) for _ in "ab"]

@@ -67,7 +67,7 @@ async def delete_gated_file(folder: str, name: str) -> None:
     log(folder, f"end {name}")
 
 
-undoable(create_gated_file, undo=delete_gated_file)
+undoable(create_gated_file, undo=delete_gated_file, idempotent=True, undo_idempotent=True, creates=True)
 
 
 def define_tool(kind: str, **options: Any) -> Tool[Put, Result]:

@@ -105,13 +105,22 @@ async def drop_pass(case: str, reason: UndoReason) -> None:
     SEEN[case].append(reason)
 
 
-undoable(print_ticket, undo=drop_ticket, undo_args=lambda args, _: [args.case], idempotent=True)
+undoable(
+    print_ticket,
+    undo=drop_ticket,
+    undo_args=lambda args, _: [args.case],
+    idempotent=True,
+    undo_idempotent=True,
+    creates=True,
+)
 undoable_remote(
     "PrintPass",
     undo="DropPass",
     parameters=["case"],
     undo_args=lambda args, _: [args.case, undo_reason()],
     idempotent=True,
+    undo_idempotent=True,
+    creates=True,
 )
 
 

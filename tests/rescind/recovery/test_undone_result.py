@@ -35,7 +35,7 @@ async def refund_by_payment(payment: str) -> None:
     """Leaves the payment where the provider finds it by its order."""
 
 
-undoable(charge_by_order, undo=refund_by_payment, idempotent=True)
+undoable(charge_by_order, undo=refund_by_payment, idempotent=True, undo_idempotent=True, creates=True)
 
 
 @workflow.defn(sandboxed=False)

@@ -129,7 +129,7 @@ async def void_label(order: str) -> None:
     _record(order, "void", _get_build())
 
 
-undoable(print_label, undo=void_label, idempotent=True)
+undoable(print_label, undo=void_label, idempotent=True, undo_idempotent=True, creates=True)
 
 
 class _Order:

@@ -42,7 +42,14 @@ async def cancel_trip(case: str) -> None:
     raise ConnectionError(f"no refund for {case}")
 
 
-undoable(book_trip, undo=cancel_trip, idempotent=True, undo_retries=Retries(maximum_attempts=100))
+undoable(
+    book_trip,
+    undo=cancel_trip,
+    idempotent=True,
+    undo_retries=Retries(maximum_attempts=100),
+    undo_idempotent=True,
+    creates=True,
+)
 
 
 @workflow.defn(sandboxed=False)

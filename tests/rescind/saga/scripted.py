@@ -73,7 +73,7 @@ async def remove_scripted_thing(world: str, name: str, part: int | None = None) 
         toy.WORLDS[world].take_away(name)
 
 
-undoable(add_scripted_thing, undo=remove_scripted_thing)
+undoable(add_scripted_thing, undo=remove_scripted_thing, idempotent=True, undo_idempotent=True, creates=True)
 
 
 @activity.defn

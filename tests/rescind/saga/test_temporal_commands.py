@@ -340,7 +340,13 @@ class Bookings:
         self.refunds += 1
 
 
-undoable(Bookings.book_hammock, undo=Bookings.cancel_hammock, lookup=Bookings.find_hammock, idempotent=True)
+undoable(
+    Bookings.book_hammock,
+    undo=Bookings.cancel_hammock,
+    lookup=Bookings.find_hammock,
+    idempotent=True,
+    lookup_by_key=False,
+)
 
 
 @pytest.mark.usefixtures("task_queue")

@@ -55,7 +55,9 @@ def run_step(function, database=connection) -> None:
     environment = ActivityEnvironment()
     environment.info = dataclasses.replace(environment.info, activity_id=uuid4().hex)
     environment.run(
-        undoable_transaction(database, change, undo=change, activity_name=f"step_{uuid4().hex}").do
+        undoable_transaction(
+            database, change, undo=change, activity_name=f"step_{uuid4().hex}", detect_conflicts=False
+        ).do
     )
 
 
@@ -277,6 +279,6 @@ def test_step_that_could_not_commit_by_itself_does_not_run(site: Site) -> None:
 
 async def test_async_functions_are_refused(site: Site) -> None:
     with pytest.raises(ToolRefused):
-        undoable_transaction(connection, debit_async, undo=credit_async)
+        undoable_transaction(connection, debit_async, undo=credit_async, detect_conflicts=False)
     await site.use("django")  # behind a function, so that only the call can tell
     assert ((await site.run(step="async")).error, site.balance) == ("Refused", 100)

@@ -187,7 +187,7 @@ def test_unrelated_serializable_steps_do_not_conflict(site: Site) -> None:
     settings = conninfo_to_dict(site.dsn)
     engine = create_engine("postgresql+psycopg://", connect_args=settings, isolation_level="SERIALIZABLE")
     site.stack.callback(engine.dispose)
-    step = undoable_transaction(engine, wait_for_others, undo=wait_for_others)
+    step = undoable_transaction(engine, wait_for_others, undo=wait_for_others, detect_conflicts=False)
     site.sql("insert into rescind_steps values ('earlier', 'applied'); analyze rescind_steps")
     with ThreadPoolExecutor(2) as threads:
         list(threads.map(run, range(2)))

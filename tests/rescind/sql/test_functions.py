@@ -284,7 +284,7 @@ def test_step_takes_effect_once_outside_a_saga_and_its_undo_never(site: Site) ->
 
     site.sql('create schema "Odd-One";' + marker_table_ddl("Odd-One.Marks"))
     step, environment = (
-        undoable_transaction(connect, withdraw, undo=deposit, table="Marks"),
+        undoable_transaction(connect, withdraw, undo=deposit, table="Marks", detect_conflicts=False),
         ActivityEnvironment(),
     )
     assert [environment.run(step.do, 30) for _ in range(2)] == [70, 70]

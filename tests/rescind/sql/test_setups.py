@@ -37,7 +37,10 @@ def add_ticket(db, seat: int) -> None:
 
 def run_step(database, name: str, function=add_ticket) -> None:
     ActivityEnvironment().run(
-        undoable_transaction(database, function, undo=function, activity_name=name).do, 1
+        undoable_transaction(
+            database, function, undo=function, activity_name=name, detect_conflicts=False
+        ).do,
+        1,
     )
 
 
@@ -82,7 +85,7 @@ def test_other_databases_are_refused_by_name_before_the_function_runs(tmp_path) 
             with pytest.raises(Refused, match=f"{name}.*only PostgreSQL.*unique column"):
                 run_step(database, f"on_{name}", lambda db, seat: pytest.fail("the function ran"))
     with pymongo.MongoClient(connect=False) as mongo, pytest.raises(ToolRefused, match="pymongo"):
-        undoable_transaction(mongo, debit_sync, undo=credit_sync)
+        undoable_transaction(mongo, debit_sync, undo=credit_sync, detect_conflicts=False)
 
 
 @pytest.mark.parametrize(("before", "after"), [(REVOKE, REVOKE), (GRANT, REVOKE), (REVOKE, GRANT)])

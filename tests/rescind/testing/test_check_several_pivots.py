@@ -94,8 +94,18 @@ async def thank_seller(owner: str, seller: str) -> None:
     """Is not declared, so its failure leaves the saga unfinished."""
 
 
-undoable(debit_seller, undo=void_debit, idempotent=True, rejected=["Declined"])
-undoable(wire_seller, undo=None, risk=Risk.HIGH, lookup=find_wire, idempotent=True, rejected=["Declined"])
+undoable(
+    debit_seller, undo=void_debit, idempotent=True, rejected=["Declined"], undo_idempotent=True, creates=True
+)
+undoable(
+    wire_seller,
+    undo=None,
+    risk=Risk.HIGH,
+    lookup=find_wire,
+    idempotent=True,
+    rejected=["Declined"],
+    lookup_by_key=True,
+)
 ACTIVITIES = [debit_seller, void_debit, wire_seller, restore_balance, thank_seller]
 
 

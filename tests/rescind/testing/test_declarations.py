@@ -284,6 +284,7 @@ async def test_activity_receives_and_returns_what_temporal_converts(
         activity.defn(name=f"store_{uuid.uuid4().hex}")(store),
         undo=drop,
         lookup=lambda: rows.get(idempotency_key()),
+        idempotent=False,
     )
     request = tool.request_type(item=value)
     (await check_tool(tool, request, Rows(), ledger=test_ledger, data_converter=converter)).require()

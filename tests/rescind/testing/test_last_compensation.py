@@ -30,7 +30,7 @@ async def refund_toll_without_key(car: str) -> None:
     BOOKS[car][uuid.uuid4().hex] = -5
 
 
-undoable(charge_toll, undo=refund_toll, idempotent=True, rejected=NON_RETRYABLE)
+undoable(charge_toll, undo=refund_toll, idempotent=True, rejected=NON_RETRYABLE, creates=True)
 
 
 @workflow.defn(sandboxed=False)

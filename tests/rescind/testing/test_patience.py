@@ -88,7 +88,7 @@ async def discard_dough() -> None:
     pass
 
 
-undoable(knead, undo=discard_dough, idempotent=False)
+undoable(knead, undo=discard_dough, idempotent=False, undo_idempotent=True, creates=True)
 
 
 @workflow.defn(sandboxed=False)

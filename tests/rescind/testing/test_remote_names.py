@@ -28,7 +28,15 @@ async def refund_fare(rider: str, leg: str) -> None:
         BOOKS[rider].add("fee")
 
 
-undoable_remote(charge_fare, undo=refund_fare, task_queue="fares", idempotent=False, rejected=["Declined"])
+undoable_remote(
+    charge_fare,
+    undo=refund_fare,
+    task_queue="fares",
+    idempotent=False,
+    rejected=["Declined"],
+    undo_idempotent=True,
+    creates=True,
+)
 
 
 @workflow.defn(sandboxed=False)
@@ -85,7 +93,9 @@ async def open_gate() -> None:
     pass
 
 
-undoable(use_pass, undo=restore_pass, idempotent=True, rejected=["Declined"])
+undoable(
+    use_pass, undo=restore_pass, idempotent=True, rejected=["Declined"], undo_idempotent=True, creates=True
+)
 
 
 @workflow.defn(sandboxed=False)

@@ -37,7 +37,14 @@ async def check_tide(_: str) -> None:
     pass
 
 
-undoable(book_berth, undo=cancel_berth, lookup=find_berth, idempotent=True, rejected=NON_RETRYABLE)
+undoable(
+    book_berth,
+    undo=cancel_berth,
+    lookup=find_berth,
+    idempotent=True,
+    rejected=NON_RETRYABLE,
+    lookup_by_key=False,
+)
 
 
 @workflow.defn(sandboxed=False)

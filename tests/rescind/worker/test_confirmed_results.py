@@ -27,7 +27,13 @@ def declare(returns):
 
     book.__annotations__["return"] = returns
     name = f"book_{uuid4().hex}"
-    return undoable(activity.defn(name=name)(book), undo=activity.defn(name=f"un{name}")(cancel))
+    return undoable(
+        activity.defn(name=name)(book),
+        undo=activity.defn(name=f"un{name}")(cancel),
+        idempotent=True,
+        undo_idempotent=True,
+        creates=True,
+    )
 
 
 def is_rejected(returns, supplied):

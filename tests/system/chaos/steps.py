@@ -182,6 +182,7 @@ undoable(
     acts_on=("labels/{order}",),
     classify_error=aws.proves,
     max_provider_delay=timedelta(seconds=30),
+    lookup_by_key=True,
 )
 
 ACTIVITIES = [*TAKE_ITEM.activities, charge, refund, put_label, delete_label]

@@ -58,10 +58,10 @@ async def reverse_west(db: AsyncConnection, entry: Entry) -> None:
 
 STEPS = {
     "east": undoable_transaction(
-        lambda: _clients["east"], book_east, undo=reverse_east, undo_timeout=TIMEOUT
+        lambda: _clients["east"], book_east, undo=reverse_east, undo_timeout=TIMEOUT, detect_conflicts=False
     ),
     "west": undoable_transaction(
-        lambda: _clients["west"], book_west, undo=reverse_west, undo_timeout=TIMEOUT
+        lambda: _clients["west"], book_west, undo=reverse_west, undo_timeout=TIMEOUT, detect_conflicts=False
     ),
 }
 

@@ -107,9 +107,11 @@ def restore_quota(db: Session, user: str, seats: int, old: int | None) -> None:
 
 
 STEPS = [
-    undoable_transaction(sessions, create_user, undo=delete_user),
+    undoable_transaction(sessions, create_user, undo=delete_user, detect_conflicts=False),
     undoable_transaction(sessions, set_plan, undo=restore_plan, acts_on=("plans/{user}",), lock=True),
-    undoable_transaction(sessions, debit, undo=credit),
-    undoable_transaction(sessions, redeem_voucher, undo=restore_voucher, rejected=[NoSuchVoucher]),
+    undoable_transaction(sessions, debit, undo=credit, detect_conflicts=False),
+    undoable_transaction(
+        sessions, redeem_voucher, undo=restore_voucher, rejected=[NoSuchVoucher], detect_conflicts=False
+    ),
     undoable_transaction(sessions, set_quota, undo=restore_quota, acts_on=("quotas/{user}",), lock=True),
 ]

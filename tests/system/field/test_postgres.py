@@ -113,7 +113,10 @@ async def runs(
                 stack.callback(engine.dispose)
                 sql_steps.sessions.configure(bind=engine)
                 connect = partial(psycopg.AsyncConnection.connect, dsn)
-                steps = [*sql_steps.STEPS, undoable_transaction(connect, withdraw, undo=deposit)]
+                steps = [
+                    *sql_steps.STEPS,
+                    undoable_transaction(connect, withdraw, undo=deposit, detect_conflicts=False),
+                ]
             return await run_trial(
                 cases, [each for step in steps for each in step.activities], stack_environment
             )

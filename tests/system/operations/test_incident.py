@@ -81,7 +81,13 @@ async def mail_buyer(order: str, reference: str) -> None:
 
 FORWARD = [pay_vendor, order_label, mail_buyer]
 undoable(
-    debit_buyer, undo=repay_buyer, idempotent=False, refused=["Unavailable"], undo_retries=Retries(tries=1)
+    debit_buyer,
+    undo=repay_buyer,
+    idempotent=False,
+    refused=["Unavailable"],
+    undo_retries=Retries(tries=1),
+    undo_idempotent=True,
+    creates=True,
 )
 for function in FORWARD:
     undoable(function, undo=None, risk=Risk.HIGH, idempotent=False, refused=["Unavailable"])

@@ -122,4 +122,4 @@ async def refund_in_soak(step: Step) -> None:
     await call_provider("undo", step)
 
 
-undoable(charge_in_soak, undo=refund_in_soak, idempotent=True)
+undoable(charge_in_soak, undo=refund_in_soak, idempotent=True, undo_idempotent=True, creates=True)

@@ -177,9 +177,15 @@ def test_call_is_retried_only_if_idempotent_and_never_after_a_rejection(
 
 
 def test_declaration_for_the_calls_task_queue_is_preferred_to_the_general_one() -> None:
-    undoable_remote("Charge", undo="Refund", idempotent=True)
+    undoable_remote("Charge", undo="Refund", idempotent=True, undo_idempotent=True, creates=True)
     undoable_remote(
-        "Charge", undo="Void", idempotent=True, task_queue="eu", name="remote.eu.charge", lookup="Find"
+        "Charge",
+        undo="Void",
+        idempotent=True,
+        task_queue="eu",
+        name="remote.eu.charge",
+        lookup="Find",
+        undo_idempotent=True,
     )
     declarations = [find_remote_declaration(None, "Charge", queue) for queue in ("eu", "us")]
     assert [(item.undo, item.needs_baseline) for item in declarations] == [("Void", True), ("Refund", False)]

@@ -39,7 +39,7 @@ def catch(body):
 )
 async def test_call_limit_undoes_the_saga_unless_the_block_catches_it(app, body, outcome, rows):
     tenants = Tenants("")
-    undoable(Tenants.insert, undo=Tenants.delete, idempotent=True)
+    undoable(Tenants.insert, undo=Tenants.delete, idempotent=True, undo_idempotent=True, creates=True)
     async with app.serve(*tenants.activities):
         assert await app.run(body) == outcome
     assert (tenants.attempts, len(tenants.rows)) == (1, rows)

@@ -47,7 +47,15 @@ class Courier:
 async def complete_by_hand(app, result, *, fail):
     """Run a saga whose only step is completed after its first attempt. Return its handle, outcome and recalls."""
     courier = Courier()
-    undoable(Courier.ship, undo=Courier.recall, undo_args=lambda _, parcel: [parcel], refused=["Down"])
+    undoable(
+        Courier.ship,
+        undo=Courier.recall,
+        undo_args=lambda _, parcel: [parcel],
+        refused=["Down"],
+        idempotent=True,
+        undo_idempotent=True,
+        creates=True,
+    )
 
     async def is_retried():
         return any(each.attempt > 1 for each in (await handle.describe()).raw_description.pending_activities)

@@ -92,7 +92,7 @@ class Rows:
 
     def __init__(self) -> None:
         self.rows, self.lookups, self.is_down = set(), set(), False
-        undoable(self.insert, undo=self.delete, lookup=self.find)
+        undoable(self.insert, undo=self.delete, lookup=self.find, idempotent=False, lookup_by_key=False)
 
     def get_key(self) -> tuple[Any, ...]:
         info = activity.info()
@@ -284,7 +284,7 @@ async def test_remote_step_is_undone_for_its_own_tenant(app: App) -> None:
             await call(add_row, schedule_to_close_timeout=60 * SECOND)
 
     rows = set()
-    undoable_remote(add_row, undo=drop_row, idempotent=True)
+    undoable_remote(add_row, undo=drop_row, idempotent=True, undo_idempotent=True, creates=True)
     async with app.serve(
         add_row, drop_row, operations=True, cache=100, client_options={"interceptors": [PropagateTenant()]}
     ):
@@ -336,7 +336,7 @@ async def test_interceptor_sees_the_lookup_that_settles_a_step(app: App) -> None
         return "p1"
 
     seen = []
-    undoable(pay, undo=lambda: None, lookup=find, lookup_by_key=True)
+    undoable(pay, undo=lambda: None, lookup=find, lookup_by_key=True, idempotent=False)
     async with app.serve(pay, worker_options={"interceptors": [Observer()]}):
         assert await app.run(in_saga(lambda: call(pay, "17", retry_policy=retries(1)))) == "p1"
     assert seen[:2] == [("pay", "17"), ("find", "17")]

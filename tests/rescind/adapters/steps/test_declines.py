@@ -210,7 +210,9 @@ async def test_eager_attempt_is_retried_as_its_policy_says(ledger_dsn: str, eage
             raise ApplicationError("failed", type=error_type)
         return "paid"
 
-    undoable(charge, undo=lambda: None, idempotent=True, rejected=NON_RETRYABLE)
+    undoable(
+        charge, undo=lambda: None, idempotent=True, rejected=NON_RETRYABLE, undo_idempotent=True, creates=True
+    )
     policy = retries(2, non_retryable_error_types=["Declined"])
     app = App(eager_address, "default", ledger_dsn)
     async with app.serve(charge, cache=10):
@@ -222,9 +224,24 @@ async def test_eager_attempt_is_retried_as_its_policy_says(ledger_dsn: str, eage
 
 def test_value_is_refused_where_it_could_not_hold() -> None:
     with pytest.raises(ToolRefused, match="in rejected"):
-        undoable_remote("Charge", undo="Refund", idempotent=True, refused=NON_RETRYABLE)
+        undoable_remote(
+            "Charge",
+            undo="Refund",
+            idempotent=True,
+            refused=NON_RETRYABLE,
+            undo_idempotent=True,
+            creates=True,
+        )
     with pytest.raises(ToolRefused, match="Nexus"):
-        undoable_remote("Charge", service="Bank", undo="Refund", idempotent=True, rejected=[NON_RETRYABLE])
+        undoable_remote(
+            "Charge",
+            service="Bank",
+            undo="Refund",
+            idempotent=True,
+            rejected=[NON_RETRYABLE],
+            undo_idempotent=True,
+            creates=True,
+        )
 
 
 def test_alert_of_an_encrypted_ledger_keeps_only_the_advice() -> None:

@@ -137,7 +137,7 @@ async def test_incomplete_argument_of_unchanged_code_fails_at_once(app: App) -> 
             await call(register, {}, retry_policy=retries(0))
         return failed.value.cause.type
 
-    undoable(register, undo=unregister)
+    undoable(register, undo=unregister, idempotent=True, undo_idempotent=True, creates=True)
     async with app.serve(register, unregister):
         handle = await app.start(in_saga(body))
         assert await get_outcome(handle) == "ContractBroken"
@@ -172,7 +172,7 @@ async def test_changed_activity_signature_undoes_with_original_arguments(app: Ap
         await call("create", "data", retry_policy=retries(0, maximum_interval=SECOND))
         await pause()
 
-    undoable(old, undo=delete, idempotent=True)
+    undoable(old, undo=delete, idempotent=True, undo_idempotent=True, creates=True)
     async with app.serve(old):
         handle = await app.start(in_saga(body, fail=True))
         await (
@@ -181,7 +181,14 @@ async def test_changed_activity_signature_undoes_with_original_arguments(app: Ap
             else handle.execute_update(RunBody.wait_until_paused)
         )
     UNDOABLE_ACTIVITIES.clear()
-    undoable(new, undo=delete, undo_args=lambda args, _: [args.disk, args.region], idempotent=True)
+    undoable(
+        new,
+        undo=delete,
+        undo_args=lambda args, _: [args.disk, args.region],
+        idempotent=True,
+        undo_idempotent=True,
+        creates=True,
+    )
     async with app.serve(new):
         await handle.signal(RunBody.resume)
         assert (await get_outcome(handle), disks) == ("Later", set())
@@ -236,7 +243,14 @@ def test_stored_activity_type_tolerates_removed_but_not_renamed_field(disk_type:
 
     environment = ActivityEnvironment()
     environment.payload_converter = pydantic_data_converter.payload_converter
-    tool = undoable(create, undo=lambda _: None, undo_args=lambda _, disk: [disk])
+    tool = undoable(
+        create,
+        undo=lambda _: None,
+        undo_args=lambda _, disk: [disk],
+        idempotent=True,
+        undo_idempotent=True,
+        creates=True,
+    )
     read({"region": "us", "note": "removed"})
     with pytest.raises(UnreadableStepError):
         read({"zone": "us"})

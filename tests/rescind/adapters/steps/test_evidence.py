@@ -126,7 +126,9 @@ async def test_kept_member_does_not_hide_a_committed_one_from_a_later_undo(app: 
     def expel(user: str) -> None:
         members.discard(user)
 
-    undoable(enrol, undo=expel, idempotent=True, acts_on=["groups/{group}"])
+    undoable(
+        enrol, undo=expel, idempotent=True, acts_on=["groups/{group}"], undo_idempotent=True, creates=True
+    )
     async with app.serve(enrol):
         await app.run(in_saga(lambda: call(enrol, app.queue, "ada")))
         kept = await app.start_paused(in_saga(then_pause(lambda: call(enrol, app.queue, "bob"))))
@@ -231,6 +233,7 @@ async def test_repeat_that_is_rejected_as_a_duplicate_commits_the_first_attempt(
         undo_args=lambda *_: [],
         lookup=lambda: "".join(users) or None,
         idempotent=True,
+        lookup_by_key=False,
     )
     async with app.serve(create):
         assert (await app.run(in_saga(lambda: call(create))), users) == ("ada", ["ada"])
@@ -246,7 +249,9 @@ async def test_background_task_of_a_client_does_not_hold_up_a_rejection(app: App
         await eventually(is_started.is_set)
         raise ApplicationError("declined", type="Declined")
 
-    undoable(pay, undo=lambda: None, rejected=["Declined"])
+    undoable(
+        pay, undo=lambda: None, rejected=["Declined"], idempotent=True, undo_idempotent=True, creates=True
+    )
     async with app.serve(pay):
         assert (await app.run(in_saga(lambda: call(pay))), tasks[0].done()) == ("ActivityError", False)
         stop.set()
@@ -290,7 +295,14 @@ async def test_remote_payment_id_that_was_refunded_cannot_be_committed(app: App)
         return call("charge", app.queue, schedule_to_close_timeout=60 * SECOND)
 
     payments = Payments()
-    undoable_remote("charge", undo="refund", idempotent=True, effect_id=lambda _, payment: payment)
+    undoable_remote(
+        "charge",
+        undo="refund",
+        idempotent=True,
+        effect_id=lambda _, payment: payment,
+        undo_idempotent=True,
+        creates=True,
+    )
     async with app.serve(payments.charge, payments.refund, operations=True):
         await fail_after(app, charge_remotely)
         assert await app.run(in_saga(charge_remotely)) == "UndoIncomplete"
@@ -387,7 +399,9 @@ async def test_counter_that_returns_an_equal_id_field_is_undone(app: App) -> Non
         taken.append(article)
         return {"warehouse_id": 3}
 
-    undoable(take, undo=lambda article: taken.remove(article), idempotent=False)  # noqa: PLW0108  (names the parameter)
+    undoable(
+        take, undo=lambda article: taken.remove(article), idempotent=False, undo_idempotent=True, creates=True
+    )  # noqa: PLW0108  (names the parameter)
     async with app.serve(take):
         await app.run(in_saga(lambda: call(take, app.queue)))
         assert (await app.run(in_saga(lambda: call(take, app.queue), fail=True)), taken) == (
@@ -410,6 +424,9 @@ async def test_setter_that_returns_the_same_old_value_as_an_earlier_saga_is_undo
         undo=set_status,
         undo_args=lambda args, old: [args.ticket, old],
         acts_on=("tickets/{ticket}",),
+        idempotent=True,
+        undo_idempotent=True,
+        creates=True,
     )
     async with app.serve(set_status):
         await app.run(in_saga(lambda: call(set_status, app.queue, "closed")))
@@ -442,7 +459,14 @@ async def test_thread_that_outlives_its_failed_call_is_awaited_and_undone(app: A
         )
 
     for function in (pay, pay_and_fail):
-        undoable(function, undo=lambda: payments.clear(), undo_if_unsure=True)  # noqa: PLW0108  (hides the signature)
+        undoable(
+            function,
+            undo=lambda: payments.clear(),
+            undo_if_unsure=True,
+            idempotent=True,
+            undo_idempotent=True,
+            creates=True,
+        )  # noqa: PLW0108  (hides the signature)
     async with app.serve(pay, pay_and_fail):
         handles = [await app.start(run_once(function)) for function in (pay, pay_and_fail)]
         # By its third extension, an attempt is well past its first deadline.

@@ -101,7 +101,7 @@ class EventLoopException(Exception):
 async def test_wrapped_permanent_error_of_bedrock_rolls_back_and_keeps_its_type(app, is_caught):
     model = botocore.session.Session().get_service_model("bedrock-runtime")
     errors, tenants = ClientExceptionsFactory().create_client_exceptions(model), Tenants("")
-    undoable(Tenants.insert, undo=Tenants.delete, idempotent=True)
+    undoable(Tenants.insert, undo=Tenants.delete, idempotent=True, undo_idempotent=True, creates=True)
 
     @activity.defn
     async def invoke_model(request: Any) -> None:

@@ -45,7 +45,9 @@ async def test_history_has_the_workflows_steps(
 ) -> None:
     bank = Bank("", "", "declined", "response lost")
     bank.declare(rejected=["Declined"], lookup=bank.find_by_key)
-    undoable_remote("ship", undo="recall", idempotent=True, refused=["Declined"])
+    undoable_remote(
+        "ship", undo="recall", idempotent=True, refused=["Declined"], undo_idempotent=True, creates=True
+    )
 
     async def body() -> None:
         async with Saga() as saga:

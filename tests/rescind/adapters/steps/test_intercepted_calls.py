@@ -34,7 +34,14 @@ async def test_call_of_unknown_outcome_is_undone_if_unsure(
             activity.raise_complete_async()
         raise ConnectionError(fault)
 
-    undoable(pay, undo=lambda: log.append("refund"), undo_if_unsure=True, idempotent=is_idempotent)
+    undoable(
+        pay,
+        undo=lambda: log.append("refund"),
+        undo_if_unsure=True,
+        idempotent=is_idempotent,
+        undo_idempotent=True,
+        creates=True,
+    )
     async with app.serve(pay):
         assert await get_outcome(handle := await app.start(in_saga(lambda: call(pay)))) == "ActivityError"
     assert log == ["pay"] * attempts + ["refund"]
@@ -50,7 +57,14 @@ async def test_cancellation_awaits_and_undoes_in_flight_call(app: App) -> None:
         may_return.wait(120)
         payments.append("paid")
 
-    undoable(pay, undo=payments.append, undo_args=lambda *_: ["refunded"])
+    undoable(
+        pay,
+        undo=payments.append,
+        undo_args=lambda *_: ["refunded"],
+        idempotent=True,
+        undo_idempotent=True,
+        creates=True,
+    )
     async with app.serve(pay):
         handle = await app.start(in_saga(lambda: call(pay)))
         await eventually(is_sent.is_set)

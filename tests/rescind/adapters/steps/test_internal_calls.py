@@ -44,7 +44,9 @@ class Tickets:
 
 @pytest.fixture
 def tickets() -> Tickets:
-    undoable(Tickets.open_ticket, undo=Tickets.close_ticket, idempotent=True)
+    undoable(
+        Tickets.open_ticket, undo=Tickets.close_ticket, idempotent=True, undo_idempotent=True, creates=True
+    )
     return Tickets()
 
 

@@ -75,7 +75,14 @@ async def test_ledger_keeps_the_compensations_error_during_a_wait(app: App, ledg
         return bool(effects and effects[0].unsent_undo_attempts)
 
     seats, effects = [], []
-    undoable(add_seat, undo=remove_seat, lookup=find_seat, idempotent=False, max_provider_delay=600 * SECOND)
+    undoable(
+        add_seat,
+        undo=remove_seat,
+        lookup=find_seat,
+        idempotent=False,
+        max_provider_delay=600 * SECOND,
+        lookup_by_key=False,
+    )
     async with app.serve(add_seat, remove_seat):
         handle = await app.start(in_saga(body))
         await eventually(lambda: seats)

@@ -51,7 +51,9 @@ async def log_failures(app, caplog, call_faults, undo_faults=()):
         if undo_faults:
             undo_faults.pop(0)()
 
-    undoable(charge, undo=refund, idempotent=True, rejected=[PermissionError])
+    undoable(
+        charge, undo=refund, idempotent=True, rejected=[PermissionError], undo_idempotent=True, creates=True
+    )
     with caplog.at_level(logging.WARNING, "temporalio.activity"):
         async with app.serve(charge, refund):
             await app.run(in_saga(lambda: call(charge), fail=True))

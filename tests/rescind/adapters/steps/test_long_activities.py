@@ -48,7 +48,14 @@ async def test_cancellation_is_delivered_and_then_compensated(app: App, kind: st
             log.append("stopped")
 
     function = copy if kind == "async" else copy_in_thread
-    undoable(function, undo=lambda: log.append("undone"), undo_if_unsure=True)
+    undoable(
+        function,
+        undo=lambda: log.append("undone"),
+        undo_if_unsure=True,
+        idempotent=True,
+        undo_idempotent=True,
+        creates=True,
+    )
     async with app.serve(function):
         handle = await app.start(in_saga(lambda: call("copy", **LONG | {"heartbeat_timeout": 60 * SECOND})))
         await eventually(lambda: bool(log), within=60)

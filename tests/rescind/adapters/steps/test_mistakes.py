@@ -325,9 +325,9 @@ async def test_undoable_call_outside_block_runs_and_warns_once(
         await asyncio.gather(call(name), call(name))
 
     if kind == "local":
-        undoable(notify, undo=lambda: None)
+        undoable(notify, undo=lambda: None, idempotent=True, undo_idempotent=True, creates=True)
     else:
-        undoable_remote(name, undo="retract", idempotent=True)
+        undoable_remote(name, undo="retract", idempotent=True, undo_idempotent=True, creates=True)
     async with app.serve(notify):
         await app.run(body)
         await app.run(body)

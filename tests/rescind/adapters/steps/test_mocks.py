@@ -61,14 +61,20 @@ async def test_step_without_its_lookup_is_not_repeated_or_reported_as_undone(app
         if len(calls) > 1:
             raise ConnectionError
 
-    undoable(Provider.charge, undo=lambda: calls.append("undo"), lookup=lambda: calls.append("lookup"))
+    undoable(
+        Provider.charge,
+        undo=lambda: calls.append("undo"),
+        lookup=lambda: calls.append("lookup"),
+        idempotent=False,
+        lookup_by_key=False,
+    )
     async with app.serve(other):
         outcomes = [await app.run(in_saga(lambda: call("charge"), fail=True)) for _ in range(2)]
     assert (outcomes, calls) == (["UndoIncomplete"] * 2, ["charge"] * 2)
 
 
 def test_bound_or_decorated_activity_is_no_mock_but_an_override_is() -> None:
-    undoable(Provider.charge, undo=lambda: None, lookup=lambda: None)
+    undoable(Provider.charge, undo=lambda: None, lookup=lambda: None, idempotent=False, lookup_by_key=False)
     bound = Provider().charge
     functions = (bound, functools.wraps(bound)(lambda: None), Fake().charge)
     assert [bool(build_undoable_tools([each])[0].lookup) for each in functions] == [True, True, False]

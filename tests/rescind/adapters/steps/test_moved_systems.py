@@ -20,7 +20,14 @@ async def test_entry_from_the_escalation_lets_only_that_system_undo(
     @activity.defn
     async def pay() -> None: ...
 
-    undoable(pay, undo=lambda: refunds.append(names[-1]), system=lambda _: names[-1])
+    undoable(
+        pay,
+        undo=lambda: refunds.append(names[-1]),
+        system=lambda _: names[-1],
+        idempotent=True,
+        undo_idempotent=True,
+        creates=True,
+    )
     async with app.serve(pay, operations=True):
         for handle in (handles := [await app.start(in_saga(lambda: call(pay))) for _ in range(3)]):
             await handle.result()

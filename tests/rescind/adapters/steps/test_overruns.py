@@ -95,7 +95,7 @@ async def test_thread_is_in_flight_until_it_has_stopped(app: App, slow: str, ref
 @pytest.mark.filterwarnings("ignore:Worker max_concurrent_activities")
 async def test_call_that_gets_no_thread_times_out_without_an_effect(app: App) -> None:
     bank, reserve = Bank("charge"), activity.defn(name="reserve")(lambda: bank.book("reserve"))
-    undoable(reserve, undo=lambda: None)
+    undoable(reserve, undo=lambda: None, idempotent=True, undo_idempotent=True, creates=True)
     with ThreadPoolExecutor(1) as executor:
         executor.submit(bank.book, "charge")
         async with app.serve(reserve, worker_options={"activity_executor": executor}):
@@ -111,7 +111,7 @@ async def test_call_that_gets_no_thread_times_out_without_an_effect(app: App) ->
 async def test_call_is_not_recorded_while_it_waits_for_a_thread(app: App) -> None:
     """If the worker were killed now, only a recorded attempt could be in doubt."""
     bank, reserve = Bank("charge"), activity.defn(name="reserve")(lambda: bank.book("reserve"))
-    undoable(reserve, undo=lambda: None, idempotent=False)
+    undoable(reserve, undo=lambda: None, idempotent=False, undo_idempotent=True, creates=True)
     with ThreadPoolExecutor(1) as executor:
         executor.submit(bank.book, "charge")
 

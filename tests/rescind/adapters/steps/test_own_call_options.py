@@ -132,7 +132,7 @@ async def test_attempt_that_has_started_runs_to_its_end(app: App, stop: str) -> 
             await saga.rollback()
         return saga.report().outcome if stop == "cancel" else await own or saga.report().outcome
 
-    undoable(hold, undo=release, idempotent=True)
+    undoable(hold, undo=release, idempotent=True, undo_idempotent=True, creates=True)
     async with app.serve(hold, release):
         assert await app.run(body) == "undone"
     assert events == ["sent", "ended", *["sent by the rollback"] * ("error" in stop)]

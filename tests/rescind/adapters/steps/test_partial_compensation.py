@@ -246,7 +246,14 @@ async def test_call_concerns_only_the_step_whose_result_it_names(app: App) -> No
             state.clear()
         return await app.run(body), refunds
 
-    undoable(pay, undo=repay, undo_args=lambda _, payment: [payment], idempotent=True)
+    undoable(
+        pay,
+        undo=repay,
+        undo_args=lambda _, payment: [payment],
+        idempotent=True,
+        undo_idempotent=True,
+        creates=True,
+    )
     async with app.serve(pay, repay, wait_for_payment, cache=100):
         assert await run("a", ["pay-old"], (100, 600)) == ("Later", [("pay-old", 700), ("pay-a", 700)])
         assert await run("slow", ["pay-old"]) == ("Later", [("pay-old", 700), ("pay-slow", 700)])
@@ -272,7 +279,14 @@ async def test_undo_is_unverified_after_a_call_that_only_appears_to_name_another
         assert await get_outcome(handle) == "Later"
         return list((await get_saga_report(handle)).grades)
 
-    undoable(pay, undo=repay, undo_args=lambda args, amount: [args.order, amount], idempotent=True)
+    undoable(
+        pay,
+        undo=repay,
+        undo_args=lambda args, amount: [args.order, amount],
+        idempotent=True,
+        undo_idempotent=True,
+        creates=True,
+    )
     async with app.serve(pay, repay, cache=100):
         assert await asyncio.gather(run("a"), run("b")) == [[Grade.UNVERIFIED], [Grade.EXACT]]
 
@@ -517,8 +531,10 @@ async def test_mutual_compensations_cancel_out_only_without_anything_between_the
         await get_outcome(handle := await app.start(body))
         return " ".join(entries[handle.id])
 
-    undoable(withdraw, undo=deposit, idempotent=True)
-    undoable(deposit, undo=withdraw, idempotent=True, rejected=["Declined"])
+    undoable(withdraw, undo=deposit, idempotent=True, undo_idempotent=True, creates=True)
+    undoable(
+        deposit, undo=withdraw, idempotent=True, rejected=["Declined"], undo_idempotent=True, creates=True
+    )
     bodies = (transfer("-a", "+b", "-b", "+a"), transfer("-a", "+b", "+a"), deposit_in_a_savepoint)
     async with app.serve(withdraw, deposit):
         assert await asyncio.gather(*map(run, bodies)) == ["-a +b -b +a", "-a +b +a -a -b +a", "-a +a -a"]
@@ -543,7 +559,7 @@ async def test_mutual_compensation_that_is_retired_does_not_cancel_out_another_s
         undo_args=lambda args, _: [args.account, args.cents],
         retired=True,
     )
-    undoable(ship, undo=lambda: shipped.clear())  # noqa: PLW0108  (hides the signature)
+    undoable(ship, undo=lambda: shipped.clear(), idempotent=True, undo_idempotent=True, creates=True)  # noqa: PLW0108  (hides the signature)
     async with app.serve(*accounts.activities, ship):
         seen = await accounts.run_all(app, {"retired": in_saga(body, fail=True)})
     assert (seen, shipped) == ({"retired": (INCOMPLETE, [700, -700])}, [])
@@ -565,8 +581,10 @@ async def test_removal_of_an_earlier_member_is_not_cancelled_out_by_adding_it(ap
         await call(add, "ada")
         await call(remove, "ada")
 
-    undoable(add, undo=remove, lookup=lambda user: user in members or None, idempotent=True)
-    undoable(remove, undo=add, idempotent=True)
+    undoable(
+        add, undo=remove, lookup=lambda user: user in members or None, idempotent=True, lookup_by_key=False
+    )
+    undoable(remove, undo=add, idempotent=True, undo_idempotent=True, creates=True)
     async with app.serve(add, remove):
         assert (await app.run(in_saga(body, fail=True)), members) == ("Later", {"ada"})
 
@@ -592,8 +610,17 @@ async def test_temporary_resource_with_a_lookup_is_not_created_again_by_the_roll
     def find() -> int | None:
         return min(machines, default=None)
 
-    undoable(create, undo=delete, undo_args=lambda _, machine: [machine], lookup=find, idempotent=False)
-    undoable(delete, undo=create, undo_args=lambda *_: [], idempotent=True)
+    undoable(
+        create,
+        undo=delete,
+        undo_args=lambda _, machine: [machine],
+        lookup=find,
+        idempotent=False,
+        lookup_by_key=False,
+    )
+    undoable(
+        delete, undo=create, undo_args=lambda *_: [], idempotent=True, undo_idempotent=True, creates=True
+    )
     async with app.serve(create, delete):
         assert (await app.run(in_saga(body, fail=True)), calls) == ("Later", ["create", "delete"])
 

@@ -218,7 +218,7 @@ async def test_call_on_the_workflows_queue_keeps_its_key_after_a_reset_on_a_serv
     app = App(eager_address, "default", ledger_dsn)
     service = Service(app)
     service.worker = app
-    undoable_remote("pay", parameters=[], undo="refund", idempotent=True)
+    undoable_remote("pay", parameters=[], undo="refund", idempotent=True, undo_idempotent=True, creates=True)
     async with app.serve(service.pay, cache=10):
         await Sagas(app.client, ledger, "").reset(await service.order(), before_activity=2)
         await eventually(lambda: len(service.tokens) == 2)

@@ -202,7 +202,9 @@ async def test_rollback_lets_a_running_call_finish(app: App) -> None:
         await has_started.wait()
         raise ApplicationError("no flight", type="Later", non_retryable=True)
 
-    undoable(hold_seat, undo=lambda seat: undone.append(seat), idempotent=False)  # noqa: PLW0108  (needs a signature)
+    undoable(
+        hold_seat, undo=lambda seat: undone.append(seat), idempotent=False, undo_idempotent=True, creates=True
+    )  # noqa: PLW0108  (needs a signature)
     async with app.serve(hold_seat, fail_later, **QUICK):
         handle = await app.start(
             in_saga(lambda: asyncio.gather(call_locally(hold_seat), call_locally(fail_later)))

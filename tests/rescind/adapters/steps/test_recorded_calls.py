@@ -57,7 +57,9 @@ async def test_remote_call_is_absent_only_if_its_only_attempt_was_rejected(app, 
             lambda: call("pay", errors, start_to_close_timeout=HOUR, schedule_to_close_timeout=HOUR)
         )
 
-    undoable_remote("pay", undo="refund", idempotent=True, rejected=["Declined"])
+    undoable_remote(
+        "pay", undo="refund", idempotent=True, rejected=["Declined"], undo_idempotent=True, creates=True
+    )
     async with app.serve(pay, cache=10):
         handles = [
             await app.start(pay_in_saga(*errors)) for errors in (["Declined"], ["Lost", "Declined"], [])
@@ -94,7 +96,7 @@ class _NoteWaits(client.Interceptor):
 
 async def test_remote_compensation_lets_a_test_server_skip_no_time(app):
     bank, waits = Bank(), _NoteWaits()
-    undoable_remote("charge", undo="refund", idempotent=True)
+    undoable_remote("charge", undo="refund", idempotent=True, undo_idempotent=True, creates=True)
     body = in_saga(lambda: call("charge", "ada", schedule_to_close_timeout=60 * SECOND), fail=True)
     async with app.serve(*bank.activities, operations=True, client_options={"interceptors": [waits]}):
         handle = await app.start(body)

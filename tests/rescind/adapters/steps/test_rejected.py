@@ -136,7 +136,14 @@ async def test_classifier_cannot_rule_out_an_interrupted_call(app: App, fault: s
         return NOTHING if isinstance(error, OSError | RuntimeError) else None
 
     tenants = Tenants(fault)
-    undoable(Tenants.insert, undo=Tenants.delete, idempotent=False, classify_error=classify)
+    undoable(
+        Tenants.insert,
+        undo=Tenants.delete,
+        idempotent=False,
+        classify_error=classify,
+        undo_idempotent=True,
+        creates=True,
+    )
 
     async def body() -> None:
         await call("insert", "acme", retry_policy=retries(2), start_to_close_timeout=SECOND)
@@ -154,7 +161,14 @@ async def test_listed_error_type_does_not_cover_a_result_that_cannot_be_serializ
         await tenants.insert(name)
         return object()
 
-    undoable(return_client_object, undo=Tenants.delete, idempotent=False, rejected=[TypeError, ValueError])
+    undoable(
+        return_client_object,
+        undo=Tenants.delete,
+        idempotent=False,
+        rejected=[TypeError, ValueError],
+        undo_idempotent=True,
+        creates=True,
+    )
     async with app.serve(return_client_object, tenants.delete):
         assert await app.run(in_saga(insert)) == "UndoIncomplete"
     assert (tenants.attempts, tenants.rows) == (1, {"acme"})
@@ -226,7 +240,14 @@ async def test_lookup_and_undo_whose_decorator_supplies_a_parameter_are_called(a
     async def delete(name: str, *, rows: set[str]) -> None:
         rows.discard(name)
 
-    undoable(Tenants.insert, undo=delete, undo_args=lambda _, result: [result], lookup=find, idempotent=True)
+    undoable(
+        Tenants.insert,
+        undo=delete,
+        undo_args=lambda _, result: [result],
+        lookup=find,
+        idempotent=True,
+        lookup_by_key=False,
+    )
     async with app.serve(*tenants.activities):
         assert await app.run(in_saga(insert, fail=True)) == "Later"
     assert tenants.rows == set()

@@ -151,7 +151,9 @@ async def test_own_undo_call_gets_its_typed_error_and_leaves_the_step_stuck(app)
 @pytest.mark.release
 async def test_cancelled_call_that_returns_an_error_is_not_undone(app):
     service = Service(app)
-    undoable_remote("pay", undo="refund", idempotent=True, failed_if=has_error)
+    undoable_remote(
+        "pay", undo="refund", idempotent=True, failed_if=has_error, undo_idempotent=True, creates=True
+    )
     async with (
         app.serve(operations=True, cache=10),
         service.worker.serve(service.pay, service.refund, tools=None),

@@ -173,7 +173,13 @@ async def test_state_keeps_a_note_that_another_saga_commits_during_the_call(app:
         allowed[name, "loser"].set()
         return won, await get_outcome(handles["loser"])
 
-    undoable(add, undo=lambda name: notes.pop(name), state=lambda name: notes.get(name), acts_on=ACTS_ON)  # noqa: PLW0108
+    undoable(
+        add,
+        undo=lambda name: notes.pop(name),
+        state=lambda name: notes.get(name),
+        acts_on=ACTS_ON,
+        idempotent=True,
+    )  # noqa: PLW0108
     async with app.serve(add, cache=100):
         outcomes = await asyncio.gather(*map(race, turns))
     assert (outcomes, notes) == ([("saved", "UndoIncomplete")] * 2, dict.fromkeys(turns, "winner"))

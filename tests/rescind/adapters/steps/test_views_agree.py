@@ -161,7 +161,7 @@ async def test_retried_remote_step_is_no_duplicate_because_it_must_be_idempotent
         if activity.info().attempt == 1:
             raise ConnectionError("response lost")
 
-    undoable_remote("reserve", undo="release", idempotent=True)
+    undoable_remote("reserve", undo="release", idempotent=True, undo_idempotent=True, creates=True)
     async with app.serve(reserve):
         body = in_saga(lambda: call("reserve", schedule_to_close_timeout=60 * SECOND))
         await (handle := await app.start(body)).result()

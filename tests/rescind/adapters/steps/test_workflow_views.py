@@ -78,7 +78,14 @@ async def test_field_that_only_the_arguments_type_marks_is_masked(app: App) -> N
         for order in ("accepted", "declined"):
             await call(charge, order, Card("card", NUMBER))
 
-    undoable(charge, undo=refund, idempotent=True, undo_retries=Retries(maximum_attempts=1))
+    undoable(
+        charge,
+        undo=refund,
+        idempotent=True,
+        undo_retries=Retries(maximum_attempts=1),
+        undo_idempotent=True,
+        creates=True,
+    )
     async with app.serve(charge, refund, cache=10), Ledger(app.dsn) as ledger:
         handle = await app.start(in_saga(body))
         assert await get_outcome(handle) == "UndoIncomplete"
@@ -170,7 +177,7 @@ async def test_unverified_undo_of_a_cancelled_child_is_in_the_parents_report(app
                 await task
             await saga.commit()
 
-    undoable(book, undo=cancel, idempotent=True)
+    undoable(book, undo=cancel, idempotent=True, undo_idempotent=True, creates=True)
     BODIES[name := str(uuid.uuid4())] = in_saga(child)
     async with app.serve(book, cancel, cache=10):
         handle = await app.start_paused(parent)

@@ -15,9 +15,9 @@ Tool(name="wall.hang", description="Not reversible, with an undo.", forward=t.ha
 
 Tool(name="wall.hang", description="Said to be irreversible, with an undo.", forward=t.hang, compensate=t.take_down, is_reversible=False, risk=Risk.HIGH)  # E: mypy,pyright
 
-undoable(t.hang, undo=t.take_down, undo_timeout=60)  # E: mypy,pyright
+undoable(t.hang, undo=t.take_down, undo_timeout=60, idempotent=True, undo_idempotent=True, creates=True)  # E: mypy,pyright
 
-undoable(t.hang, undo=t.take_down, look_up=t.hang)  # E: mypy,pyright
+undoable(t.hang, undo=t.take_down, look_up=t.hang, idempotent=True, undo_idempotent=True, creates=True)  # E: mypy,pyright
 
 undoable(t.hang, undo=t.take_down, acts_on=("wall",), lock=True, retired=True, version=2)
 

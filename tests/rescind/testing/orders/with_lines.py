@@ -18,9 +18,16 @@ with workflow.unsafe.imports_passed_through():
         reserve,
     )
 
-undoable(reserve, undo=release, undo_if_unsure=True, idempotent=True)
-undoable(charge, undo=refund, undo_if_unsure=True, idempotent=True)
-undoable(book_courier, undo=cancel_courier, undo_args=lambda _, booking: [booking], idempotent=True)
+undoable(reserve, undo=release, undo_if_unsure=True, idempotent=True, undo_idempotent=True, creates=True)
+undoable(charge, undo=refund, undo_if_unsure=True, idempotent=True, undo_idempotent=True, creates=True)
+undoable(
+    book_courier,
+    undo=cancel_courier,
+    undo_args=lambda _, booking: [booking],
+    idempotent=True,
+    undo_idempotent=True,
+    creates=True,
+)
 
 
 @workflow.defn

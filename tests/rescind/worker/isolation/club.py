@@ -118,7 +118,9 @@ async def club_undo_reward(member: str) -> None:
     MEMBERS[member].points -= 1
 
 
-undoable(club_reward, undo=club_undo_reward, acts_on=_MEMBER)
+undoable(
+    club_reward, undo=club_undo_reward, acts_on=_MEMBER, idempotent=True, undo_idempotent=True, creates=True
+)
 ACTIVITIES = [
     club_reward,
     club_undo_reward,

@@ -70,10 +70,18 @@ async def send_receipt(order: str) -> str:
     return await post(order, "receipts", key=idempotency_key())
 
 
-undoable(reserve_stock, undo=release_stock, idempotent=True)
+undoable(reserve_stock, undo=release_stock, idempotent=True, creates=True)
 undoable(create_payment, undo=cancel_payment, lookup=find_created, lookup_by_key=True, idempotent=True)
 undoable(poll_payment, undo=cancel_payment, lookup=find_paid, lookup_by_key=True, idempotent=True)
-undoable(ship_parcel, undo=None, risk=Risk.HIGH, lookup=find_parcel, idempotent=False, rejected=[Declined])
+undoable(
+    ship_parcel,
+    undo=None,
+    risk=Risk.HIGH,
+    lookup=find_parcel,
+    idempotent=False,
+    rejected=[Declined],
+    lookup_by_key=True,
+)
 undoable(send_receipt, undo=None, risk=Risk.HIGH, idempotent=True)
 ACTIVITIES = [
     reserve_stock,

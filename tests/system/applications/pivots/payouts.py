@@ -44,10 +44,24 @@ async def find_statement(account: str) -> str | None:
     return await find(account, "statements", key=idempotency_key())
 
 
-undoable(debit_balance, undo=restore_balance, lookup=find_debit, idempotent=True)
-undoable(pay_seller, undo=None, risk=Risk.HIGH, lookup=find_payout, idempotent=False, rejected=[Declined])
+undoable(debit_balance, undo=restore_balance, lookup=find_debit, idempotent=True, lookup_by_key=True)
 undoable(
-    send_statement, undo=None, risk=Risk.HIGH, lookup=find_statement, idempotent=True, rejected=[Declined]
+    pay_seller,
+    undo=None,
+    risk=Risk.HIGH,
+    lookup=find_payout,
+    idempotent=False,
+    rejected=[Declined],
+    lookup_by_key=True,
+)
+undoable(
+    send_statement,
+    undo=None,
+    risk=Risk.HIGH,
+    lookup=find_statement,
+    idempotent=True,
+    rejected=[Declined],
+    lookup_by_key=True,
 )
 ACTIVITIES = [debit_balance, restore_balance, pay_seller, send_statement]
 

@@ -51,9 +51,16 @@ async def note_delay(customer: str) -> None:
     await post(customer, "delays")
 
 
-undoable(open_invoice, undo=void_invoice, idempotent=True)
-undoable(charge_card, undo=refund_card, lookup=find_charge, idempotent=False, rejected=[Declined])
-undoable(grant_access, undo=revoke_access, idempotent=True, rejected=[Declined])
+undoable(open_invoice, undo=void_invoice, idempotent=True, creates=True)
+undoable(
+    charge_card,
+    undo=refund_card,
+    lookup=find_charge,
+    idempotent=False,
+    rejected=[Declined],
+    lookup_by_key=True,
+)
+undoable(grant_access, undo=revoke_access, idempotent=True, rejected=[Declined], creates=True)
 ACTIVITIES = [open_invoice, void_invoice, charge_card, refund_card, grant_access, revoke_access, note_delay]
 
 

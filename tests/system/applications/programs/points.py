@@ -26,12 +26,17 @@ async def find_points(order: str) -> str | None:
 
 
 def declare_at_first() -> None:
-    undoable(spend_points, undo=return_points)
+    undoable(spend_points, undo=return_points, idempotent=True, undo_idempotent=True, creates=True)
 
 
 def declare_by_manual() -> None:
     undoable(
-        spend_points, undo=return_points, lookup=find_points, idempotent=False, authoritative_lookup=True
+        spend_points,
+        undo=return_points,
+        lookup=find_points,
+        idempotent=False,
+        authoritative_lookup=True,
+        lookup_by_key=True,
     )
 
 

@@ -43,13 +43,27 @@ async def find_seat(order: str) -> str | None:
 
 
 def declare_at_first() -> None:
-    undoable(pay_ticket, undo=refund_ticket, lookup=find_payment, idempotent=True)
-    undoable(assign_seat, undo=release_seat, idempotent=True, rejected=[Declined])
+    undoable(pay_ticket, undo=refund_ticket, lookup=find_payment, idempotent=True, lookup_by_key=True)
+    undoable(assign_seat, undo=release_seat, idempotent=True, rejected=[Declined], creates=True)
 
 
 def declare_by_manual() -> None:
-    undoable(pay_ticket, undo=refund_ticket, lookup=find_payment, idempotent=True, authoritative_lookup=True)
-    undoable(assign_seat, undo=release_seat, lookup=find_seat, idempotent=True, rejected=[Declined])
+    undoable(
+        pay_ticket,
+        undo=refund_ticket,
+        lookup=find_payment,
+        idempotent=True,
+        authoritative_lookup=True,
+        lookup_by_key=True,
+    )
+    undoable(
+        assign_seat,
+        undo=release_seat,
+        lookup=find_seat,
+        idempotent=True,
+        rejected=[Declined],
+        lookup_by_key=True,
+    )
 
 
 @workflow.defn

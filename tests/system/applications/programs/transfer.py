@@ -50,7 +50,15 @@ def declare(**options: Any) -> None:
         rejected=[Declined],
         **options,
     )
-    undoable(deposit, undo=None, risk=Risk.HIGH, lookup=find_deposit, idempotent=True, rejected=[Declined])
+    undoable(
+        deposit,
+        undo=None,
+        risk=Risk.HIGH,
+        lookup=find_deposit,
+        idempotent=True,
+        rejected=[Declined],
+        lookup_by_key=False,
+    )
 
 
 @workflow.defn

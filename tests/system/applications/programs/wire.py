@@ -43,8 +43,23 @@ async def find_wire(order: str) -> str | None:
 
 
 def declare(rejected: Any) -> None:
-    undoable(debit_wallet, undo=credit_wallet, lookup=find_debit, idempotent=True, rejected=rejected)
-    undoable(send_wire, undo=None, risk=Risk.HIGH, lookup=find_wire, idempotent=False, rejected=rejected)
+    undoable(
+        debit_wallet,
+        undo=credit_wallet,
+        lookup=find_debit,
+        idempotent=True,
+        rejected=rejected,
+        lookup_by_key=True,
+    )
+    undoable(
+        send_wire,
+        undo=None,
+        risk=Risk.HIGH,
+        lookup=find_wire,
+        idempotent=False,
+        rejected=rejected,
+        lookup_by_key=True,
+    )
 
 
 @workflow.defn
