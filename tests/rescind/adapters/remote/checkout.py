@@ -12,7 +12,13 @@ from rescind._core.adapters._remote import undoable_remote
 with workflow.unsafe.imports_passed_through():
     from tests.rescind.adapters.remote.payments import Payment, Payments
 
-COMMON = {"idempotent": True, "lookup_by_key": True, "refused": ["Declined"]}
+COMMON = {
+    "idempotent": True,
+    "undo_idempotent": True,
+    "creates": True,
+    "lookup_by_key": True,
+    "refused": ["Declined"],
+}
 BY_NAME = {
     **COMMON,
     "undo": "Repay",

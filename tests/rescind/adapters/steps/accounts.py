@@ -24,12 +24,12 @@ class Accounts:
         self.activities = [self.charge, self.refund]
 
     def declare(self, **options: Any) -> None:
-        undoable(Accounts.charge, undo=Accounts.refund, idempotent=True, rejected=["Declined"], **options)
+        stated = {"idempotent": True, "creates": True, "rejected": ["Declined"]}
+        undoable(Accounts.charge, undo=Accounts.refund, **stated | options)
 
     def declare_remote(self, **options: Any) -> None:
-        undoable_remote(
-            "charge", undo="refund", parameters=["account", "cents"], **{"idempotent": False} | options
-        )
+        stated = {"idempotent": False, "undo_idempotent": True, "creates": True}
+        undoable_remote("charge", undo="refund", parameters=["account", "cents"], **stated | options)
 
     @activity.defn
     async def charge(self, account: str, cents: int) -> str:
