@@ -75,6 +75,7 @@ def declare(name, do=pay, undo=lambda _, payment: remove(payment), **options):
         undo(order, result)
 
     defaults = {"idempotent": True, "undoes_remainder": True, "classify_error": http.proves}
+    defaults |= {"lookup_by_key": True} if "lookup" in options else {"creates": bool(undo)}
     undoable(forward, undo=undo and backward, **defaults | options)
     ACTIVITIES.extend([forward, backward])
 
@@ -253,22 +254,8 @@ async def recall(order: str) -> None:
             del provider.RECORDS[key]
 
 
-@activity.defn(name="http_misplaced")
-def pay_for_customer(order: str, customer: str = "ada") -> str:
-    return pay(order)
-
-
-def find_by_customer(customer: str) -> str | None:
-    return next(iter(search(customer=customer)), None)
-
-
-@activity.defn(name="http_refund")
-def refund(payment: str) -> None:
-    remove(payment)
-
-
 undoable(ship, undo=recall, idempotent=True, undoes_remainder=True, classify_error=http.proves, creates=True)
-ACTIVITIES += [pay_without_declaration, confirm, ship, recall, pay_for_customer, refund]
+ACTIVITIES += [pay_without_declaration, confirm, ship, recall]
 
 
 class Book(Request):

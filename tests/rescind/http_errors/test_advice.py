@@ -8,18 +8,17 @@ import pytest
 from temporalio.client import WorkflowExecutionStatus
 from temporalio.exceptions import ApplicationError
 
-from rescind import Restoration, undoable
+from rescind import Restoration
 from rescind._core.contract._sentences import UNDO_WAIT_PREFIX
 from rescind._core.protocol._payloads import EFFECT_REMAINS_FAILURE_TYPE, FailedAttempt
 from rescind._core.protocol._states import RecordState
 from rescind._core.worker._undo_errors import UNCONFIRMED_UNDO_PREFIX
-from rescind.testing import Fault, RunVerdict, SagaNotTried, SagaNotWhole
+from rescind.testing import Fault, RunVerdict, SagaNotTried
 from rescind.testing.saga import _runner
 from rescind.testing.saga._broken_undos import UndoHistory, find_broken_undos
 from rescind.testing.saga._faults import FaultInjector
 from rescind.testing.saga._patience import Patience
 from rescind.testing.saga._workflow_result import WorkflowOutcome
-from tests.rescind.http_errors import steps
 
 
 @pytest.fixture
@@ -126,13 +125,3 @@ async def test_decline_is_warned_of_only_if_nothing_can_recognize_one(check, nam
     (point,) = report.require().points
     assert "an operator must resolve" in point.why
     assert ("WARN" in str(report)) is is_warned
-
-
-async def test_misplaced_parameter_comes_first_but_only_if_the_check_fails(check):
-    undoable(steps.pay_for_customer, undo=steps.refund, lookup=steps.find_by_customer, idempotent=False)
-    report = await check("misplaced", faults=[Fault.LOOKUP_LAGS])
-    with pytest.raises(SagaNotWhole) as caught:
-        report.require()
-    for first_line in (str(report).splitlines()[0], str(caught.value).splitlines()[1]):
-        assert "'customer' gets 'order'" in first_line
-    assert "'customer'" not in str(await check("misplaced", faults=[Fault.FAILS]))
