@@ -90,6 +90,7 @@ class RestoredStep(BaseModel):
         has_failed: The step has an effect, but did not succeed.
         was_pending: A lookup has found a partial effect, whatever later ones found.
         undo_outcome: Why the step is stuck.
+        undo_attempt: The number of the undo attempt that left the step stuck, if the history shows it.
         undo_reason: Why the step was undone apart from its saga, as `undo_begin` takes it.
         is_new: The journal has not had this state since the last operator's decision. So it replaces a doubt or an
             earlier call's failure.
@@ -116,6 +117,7 @@ class RestoredStep(BaseModel):
     error: str | None = None
     restoration: JsonValue = None
     undo_outcome: str | None = None
+    undo_attempt: int | None = None
     undo_reason: JsonValue = None
     is_unrepeated: bool = False
     is_new: bool = False

@@ -75,6 +75,8 @@ REASON = {"kind": "failed", "message": "sold out"}
             {"state": "stuck", "undo_outcome": "conflict", "error": "failed"},
         ),
         "the last attempt": (STUCK, {"state": "stuck", "undo_outcome": "failed"}),
+        "a numbered attempt": (failed(undo(), "stuck", facts={}, undo_attempt=3), {"undo_attempt": 3}),
+        "an attempt in an old history": (STUCK, {"state": "stuck", "undo_attempt": None}),
         "a refusal": (failed(undo(), "stuck", "Refused"), {"state": "stuck", "undo_outcome": "final"}),
         "a workflow that gives up": (
             with_input(GIVEN_UP, reason="no worker", why=REASON),
@@ -197,6 +199,7 @@ async def test_facts_of_a_failed_undo_are_restored_and_encrypted_as_declared(ans
         ),
         "an automatic retry has only its start": ([STUCK, STUCK], "stuck undoing", "facts stuck facts"),
         "the start belongs to a later undo": ([STUCK, unfinished(undo())], "stuck undoing", "facts assume"),
+        "the start follows a rejected undo": ([failed(undo(), "stuck")], "stuck undoing", "assume"),
         "a late effect is being undone": ([undo()], "undone applied undoing", ""),
         "an undo finds the step waived": ([WAIVE, undo(), REOPEN], "stuck", "waive reopen"),
         "an undo finds a recorded waiver": ([WAIVE, undo(), REOPEN], "this-run/waive:resolved", "reopen"),

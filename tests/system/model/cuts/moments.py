@@ -120,11 +120,6 @@ class Timeline:
                     return True
         return False
 
-    def find_running_quick_undos(self, at: datetime) -> set[str]:
-        """Return the steps whose undo was a local activity of an unfinished workflow task, which no history shows."""
-        undos = (item for item in self._activities if item.role is Role.UNDO and not item.scheduled_at)
-        return {get_key(item) for item in undos if self._find_start(item) <= at < self._find_end(item)}
-
     def has_uncounted_attempts(self, item: SagaActivity) -> bool:
         """An activity that ends while it waits has no start in its history, whether or not it had earlier attempts."""
         starts = (each.activity_task_started_event_attributes for each in self._get_events(item))

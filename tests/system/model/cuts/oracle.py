@@ -200,12 +200,8 @@ class _Oracle:
             self.verdict.counts["steps rolled back"] += sum(map(is_removed, books.values()))
         if mode == "lossless":
             assumed = _find_assumed_calls(timeline, activities, found) - true.steps.keys()
-            limits = dict.fromkeys(assumed, Exemption.ASSUMED_ATTEMPT)
-            limits |= dict.fromkeys(
-                _find_missed_quick_undos(cut, activities, true, found), Exemption.LOST_QUICK_CALL
-            )
             findings += [
-                each._replace(limit=limits.get(each.subject))
+                each._replace(limit=Exemption.ASSUMED_ATTEMPT) if each.subject in assumed else each
                 for each in find_changed_steps(true, found, "changed without a loss")
             ]
             findings += [Finding("handed over without a loss", key) for key in handed_over]
@@ -315,21 +311,6 @@ def _find_assumed_calls(timeline: Timeline, activities: Sequence[SagaActivity], 
     return uncounted & {
         key for key, step in found.steps.items() if (step.status, step.row["unproven"]) == ("intended", [1])
     }
-
-
-def _find_missed_quick_undos(
-    cut: Cut, activities: Sequence[SagaActivity], true: View, found: View
-) -> set[str]:
-    """Return the steps that are only stuck again, because no history shows yet that their failed undo is retried."""
-    failed = {get_key(item) for item in activities if item.role is Role.UNDO and item.failure}
-    missed = set[str]()
-    for key in failed & cut.timeline.find_running_quick_undos(cut.moment.at):
-        before, after = true.steps[key].row, found.steps[key].row
-        changed = {column for column in after if after[column] != before[column]}
-        is_stuck_again = (before["state"], after["state"]) == ("undoing", "stuck")
-        if is_stuck_again and changed <= {"state", "stage", "error"}:
-            missed.add(key)
-    return missed
 
 
 def _format_entry(mark: str, saga: str, n: int, at: Any, event: str, body: dict[str, Any]) -> str:
