@@ -314,6 +314,19 @@ begin
           and greatest(other.first_turn, other.last_turn) > e.first_turn));
 end $$;
 
+-- The saga's steps that may have received the same effect after this step began, and may still have it. Each is a key,
+-- and whether it has the same tool. The limit drops the least alike.
+create or replace function list_later_steps(saga_id text, effect_key text) returns jsonb language sql stable as $$
+    select jsonb_build_object('steps', coalesce(jsonb_agg(jsonb_build_array(key, is_same_tool)), '[]'))
+    from (
+        select other.key, other.tool = e.tool as is_same_tool
+        from effect as e cross join lateral (
+            select * from effect as step where saga = saga_id and is_in_stage(step, '{active,no_op,unresolved,residue}')
+            offset 0) as other
+        where e.key = effect_key and other.key <> e.key and greatest(other.first_turn, other.last_turn) > e.first_turn
+        order by other.digest = e.digest desc, other.tool = e.tool desc, other.first_turn limit 100) as found
+$$;
+
 -- Whether another saga may rely on what the step's undo changes: it made an equal call, which for an upsert returns the
 -- same row whether it came earlier or later, or it has used one of the step's resources since.
 create or replace function has_neighbour(saga_id text, effect_key text) returns jsonb language plpgsql stable as $$

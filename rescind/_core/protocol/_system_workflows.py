@@ -1,4 +1,4 @@
-"""The task queue, IDs and inputs of the system workflows `rescind.Reconcile` and `rescind.UndoSaga`.
+"""The task queue, IDs and inputs of system workflows such as `rescind.Reconcile` and `rescind.UndoSaga`.
 
 Workers of every release compute these workflow IDs to find a saga's undo or reconciliation, or to avoid a second
 notice. So the functions that build them must keep their results.
@@ -7,7 +7,7 @@ notice. So the functions that build them must keep their results.
 from __future__ import annotations
 
 import hashlib
-from datetime import datetime
+from datetime import datetime, timedelta
 
 from pydantic import BaseModel, Field
 
@@ -17,7 +17,7 @@ from rescind._core.contract._sentences import REQUESTED_UNDO_PREFIX
 from rescind._core.protocol._formatting import escape_markdown, quote_text
 from rescind._core.protocol._keys import MAX_ID_BYTES, parse_saga_id, split_saga_id
 from rescind._core.protocol._operator_input import MAX_NOTE_CHARS, OperatorName, OperatorReason, Proof
-from rescind._core.protocol._payloads import Notice, NoticeText, truncate_summary
+from rescind._core.protocol._payloads import Notice, NoticeText, StepRef, truncate_summary
 from rescind._core.protocol._report import StepCounts
 
 OPERATIONS_QUEUE = "rescind-operations"
@@ -48,6 +48,9 @@ UNDO_SAGA_WORKFLOW = "rescind.UndoSaga"
 
 NOTIFY_WORKFLOW = "rescind.Notify"
 SEND_NOW_SIGNAL = "send_now"
+
+LAST_LOOK_WORKFLOW = "rescind.LastLook"
+LAST_LOOK_ACTIVITY = "rescind.take_last_look"
 
 
 def choose_operations_queue(min_version: int) -> str:
@@ -165,6 +168,36 @@ def notice_id(notice: Notice) -> str:
     key = notice.cause.key if isinstance(notice.cause, NoticeText) else names
     subject = hashlib.sha256(key.encode()).hexdigest()
     return make_system_workflow_id(f"rescind-notify-{subject[:8]}", notice.saga)
+
+
+class LastLookInput(StepRef):
+    """The input of `rescind.LastLook` and of its activity.
+
+    Attributes:
+        task_queue: The task queue that has the step's tool.
+        timeout: The timeout of one attempt of the activity.
+        due_at: When the provider's delay has passed, so that the lookup shows an effect that remains.
+        overdue_at: When the compensation has had its time to take effect, so that such an effect needs an operator.
+        was_seen: Whether an earlier look has found the effect.
+    """
+
+    task_queue: str
+    timeout: timedelta
+    due_at: datetime
+    overdue_at: datetime
+    was_seen: bool = False
+
+
+class LastLookResult(FrozenModel):
+    """When to look again, or None if the last look has ended, and the `was_seen` of that look's input."""
+
+    repeat_at: datetime | None = None
+    was_seen: bool = False
+
+
+def last_look_id(step: StepRef) -> str:
+    """Return the ID of the workflow that takes a step's last look."""
+    return make_system_workflow_id("rescind-last-look", step.key)
 
 
 def format_undo_reason(failed_at: str | None, error: str) -> str:

@@ -90,7 +90,7 @@ async def undo_step(
         whole: False if only some of the saga's steps are undone, as after a savepoint.
         allow_local: Whether the compensation may run as a local activity.
         late_look: What to do if the undo only waits to see whether its effect appears late. With `POSTPONE`, the
-            caller must call `verify_postponed_steps` afterwards. A partial rollback does not wait.
+            caller must call `verify_postponed_steps` afterwards. A partial rollback leaves it to `rescind.LastLook`.
     """
     if not whole:  # the wait would hold up the saga's fallback, or the undo of the steps outside a savepoint
         late_look = LateLook.SKIP

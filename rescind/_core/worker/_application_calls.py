@@ -40,7 +40,7 @@ ADAPTED_WRAPPER_ATTRIBUTE = "rescind_is_adapted"
 """Set on the activities that wrap the functions of an `undoable` declaration."""
 
 FIND_WRAPPER_ATTRIBUTE = "rescind_find_wrapper"
-"""Set on `rescind.settle`: the function from a tool's name to the wrapper of its lookup, or None."""
+"""Set on an activity that serves every tool: the function from a tool's name to the wrapper of its lookup, or None."""
 
 NO_THREAD_MESSAGE = "no thread became free within the timeout; the call was not made"
 

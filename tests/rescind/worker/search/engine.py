@@ -15,7 +15,7 @@ import psycopg
 from rescind import Catalogue
 from rescind._core.ledger import _install, _pool
 from rescind._core.reconciliation import _activities as reconciliation
-from rescind._core.worker import _step_notices
+from rescind._core.worker import _last_look, _step_notices
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind.ledger import install
 from rescind_dev._temporary import TemporaryPostgres
@@ -134,7 +134,11 @@ def _patch_worker(engine: Engine) -> None:
     async def skip_backoff(*_: Any) -> None:
         """No server holds an activity back."""
 
+    async def skip_last_look(*_: Any) -> None:
+        """No server runs a workflow in the background."""
+
     _step_notices._send = send_notice
+    _last_look._start_workflow = skip_last_look
     reconciliation.skip_backoff = skip_backoff
     engine.runtime.ledger._execute = engine.execute
     for name, module in list(sys.modules.items()):
