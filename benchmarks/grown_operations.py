@@ -37,6 +37,7 @@ from rescind.console._backend import Backend
 from rescind.console._config import ConsoleConfig
 from rescind.ledger import install
 from rescind.recovery import Sweeping
+from tests.compat.keywords import new_keywords
 
 _SEEDS = 20
 _TABLES = (
@@ -76,8 +77,14 @@ async def mail(order: str) -> None:
     """A step that needs approval."""
 
 
-undoable(charge, undo=cancel, idempotent=True, acts_on=("orders/{order}",))
-undoable(book, undo=cancel, idempotent=False)
+undoable(
+    charge,
+    undo=cancel,
+    idempotent=True,
+    acts_on=("orders/{order}",),
+    **new_keywords(creates=True, undo_idempotent=True),
+)
+undoable(book, undo=cancel, idempotent=False, **new_keywords(creates=True, undo_idempotent=True))
 undoable(mail, undo=None, risk=Risk.HIGH, idempotent=False)
 
 

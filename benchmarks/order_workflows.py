@@ -8,11 +8,18 @@ with workflow.unsafe.imports_passed_through():
     from benchmarks.orders import Line, Order, book_order, cancel_order
     from benchmarks.workloads import WorkloadInput
     from rescind import Saga, undoable
+    from tests.compat.keywords import new_keywords
 
 _LINE_COUNT = 50
 _TIMEOUT = timedelta(seconds=10)
 
-undoable(book_order, undo=cancel_order, idempotent=True, refused=["Refused"])
+undoable(
+    book_order,
+    undo=cancel_order,
+    idempotent=True,
+    refused=["Refused"],
+    **new_keywords(creates=True, undo_idempotent=True),
+)
 
 
 def _build_orders(params: WorkloadInput) -> list[Order]:

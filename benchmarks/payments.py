@@ -13,6 +13,7 @@ from temporalio.exceptions import ApplicationError
 
 from benchmarks.workloads import WorkloadInput, call_provider
 from rescind import Risk, Saga, idempotency_key, undoable
+from tests.compat.keywords import new_keywords
 
 _TIMEOUT = timedelta(seconds=10)
 
@@ -66,10 +67,32 @@ async def find_entry(order: str, seconds: float) -> str | None:
 
 
 undoable(
-    charge, undo=refund, lookup=find_entry, idempotent=True, rejected=["Declined"], undo_timeout=_TIMEOUT
+    charge,
+    undo=refund,
+    lookup=find_entry,
+    idempotent=True,
+    rejected=["Declined"],
+    undo_timeout=_TIMEOUT,
+    **new_keywords(lookup_by_key=True),
 )
-undoable(issue_ticket, undo=None, risk=Risk.HIGH, lookup=find_entry, idempotent=True, rejected=["Declined"])
-undoable(pay_organizer, undo=None, risk=Risk.HIGH, lookup=find_entry, idempotent=True, rejected=["Declined"])
+undoable(
+    issue_ticket,
+    undo=None,
+    risk=Risk.HIGH,
+    lookup=find_entry,
+    idempotent=True,
+    rejected=["Declined"],
+    **new_keywords(lookup_by_key=True),
+)
+undoable(
+    pay_organizer,
+    undo=None,
+    risk=Risk.HIGH,
+    lookup=find_entry,
+    idempotent=True,
+    rejected=["Declined"],
+    **new_keywords(lookup_by_key=True),
+)
 
 PAYMENT_ACTIVITIES: Sequence[Callable[..., Any]] = (charge, issue_ticket, pay_organizer, refund)
 

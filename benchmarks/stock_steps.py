@@ -78,7 +78,7 @@ undoable(
     classify_error=postgres.proves,
     system=lambda _: "stock",
 )
-TRANSACTION = undoable_transaction(POOL, take_item, undo=return_item)
+TRANSACTION = undoable_transaction(POOL, take_item, undo=return_item, detect_conflicts=False)
 
 
 async def _run_steps(step: Callable[[int], Awaitable[Any]], params: WorkloadInput) -> None:

@@ -7,6 +7,7 @@ from temporalio.common import RetryPolicy
 from temporalio.exceptions import ApplicationError
 
 from rescind import Applied, Saga, undoable
+from tests.compat.keywords import new_keywords
 
 BOOKED: set[str] = set()
 """The provider's books."""
@@ -45,9 +46,22 @@ async def find_debit(order: str) -> Applied[str] | None:
     return Applied(result=order, partial=True) if f"{order}/debit" in BOOKED else None
 
 
-undoable(book, undo=cancel, idempotent=True)
-undoable(capture, undo=cancel, idempotent=True, rejected=["Declined"])
-undoable(debit, undo=cancel, lookup=find_debit, idempotent=True, max_provider_delay=timedelta(0))
+undoable(book, undo=cancel, idempotent=True, **new_keywords(creates=True, undo_idempotent=True))
+undoable(
+    capture,
+    undo=cancel,
+    idempotent=True,
+    rejected=["Declined"],
+    **new_keywords(creates=True, undo_idempotent=True),
+)
+undoable(
+    debit,
+    undo=cancel,
+    lookup=find_debit,
+    idempotent=True,
+    max_provider_delay=timedelta(0),
+    **new_keywords(lookup_by_key=False),
+)
 
 ACTIVITIES = (book, cancel, capture, debit)
 

@@ -11,6 +11,7 @@ from temporalio.exceptions import ApplicationError
 
 from rescind import Call, Receipt, Repeat, Request, Restoration, Result, Saga, Tool, undoable
 from rescind.evidence import Refused
+from tests.compat.keywords import new_keywords
 
 STEP_COUNT = 5
 _TIMEOUT = timedelta(seconds=10)
@@ -110,7 +111,14 @@ WORK_TOOL = Tool(
     undo_timeout=_TIMEOUT,
     quick=True,
 )
-undoable(bare_work, undo=bare_unwork, idempotent=True, refused=["Refused"], undo_timeout=_TIMEOUT)
+undoable(
+    bare_work,
+    undo=bare_unwork,
+    idempotent=True,
+    refused=["Refused"],
+    undo_timeout=_TIMEOUT,
+    **new_keywords(creates=True, undo_idempotent=True),
+)
 
 
 @workflow.defn

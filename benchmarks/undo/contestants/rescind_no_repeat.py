@@ -1,4 +1,4 @@
-"""The `undoable` contestant without `undoes_remainder`, so Rescind does not know that its undo may be repeated."""
+"""The `undoable` contestant with `undo_idempotent=False` in place of `undoes_remainder`."""
 
 from typing import Any, ClassVar
 
@@ -9,4 +9,4 @@ class Saga(UndoableSaga):
     """Must verify an undo whose response was lost, or alert an operator."""
 
     title = "Rescind without `undoes_remainder`"
-    options: ClassVar[dict[str, Any]] = {}
+    options: ClassVar[dict[str, Any]] = {"undo_idempotent": False}

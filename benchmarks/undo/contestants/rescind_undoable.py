@@ -57,11 +57,14 @@ def declare_activity(collection: str, offer: VendorCapabilities, **more: Any) ->
     def do(step: Step, before: Values) -> tuple[str, str]:
         return vendor.apply_step(step, idempotency_key()), idempotency_key()
 
+    if offer.has_lookup:
+        more |= {"lookup": find, "lookup_by_key": offer.offers != "change"}
+    else:
+        more |= {"detect_conflicts": False} if offer.offers == "add" else {"creates": True}
     undoable(
         do,
         undo=undo,
         undo_args=lambda args, result: [args.step, args.before, *result],
-        lookup=find if offer.has_lookup else None,
         idempotent=offer.keys,
         refused=[vendor.Refused],
         max_provider_delay=timedelta(seconds=IN_FLIGHT_SECONDS),

@@ -5,6 +5,7 @@ from temporalio import activity, workflow
 with workflow.unsafe.imports_passed_through():
     from rescind import Saga, undoable
     from rescind.agents import AgentCalls
+    from tests.compat.keywords import new_keywords
 
 
 @activity.defn
@@ -16,7 +17,11 @@ async def rent_cabin(nights: int, amount: int) -> str:
 async def release_cabin(booking: str) -> None: ...
 
 
-TOOLS = [undoable(rent_cabin, undo=release_cabin, idempotent=True)]
+TOOLS = [
+    undoable(
+        rent_cabin, undo=release_cabin, idempotent=True, **new_keywords(creates=True, undo_idempotent=True)
+    )
+]
 
 
 @workflow.defn

@@ -6,6 +6,7 @@ from datetime import timedelta
 from temporalio import activity, workflow
 
 from rescind import Saga, undoable
+from tests.compat.keywords import new_keywords
 
 
 @activity.defn
@@ -17,7 +18,7 @@ async def print_note(seconds: float) -> None:
 async def shred_note(seconds: float) -> None: ...
 
 
-undoable(print_note, undo=shred_note, idempotent=True)
+undoable(print_note, undo=shred_note, idempotent=True, **new_keywords(creates=True, undo_idempotent=True))
 
 
 @workflow.defn

@@ -7,6 +7,7 @@ with workflow.unsafe.imports_passed_through():
     from rescind.agents import AgentCalls, RunAgentInput, run_agent_loop
     from rescind.agents._payloads import MODEL_TURN_ACTIVITY, ModelToolCall, ModelTurnInput, ModelTurnResult
     from rescind.evidence import Refused
+    from tests.compat.keywords import new_keywords
 
 
 @activity.defn
@@ -41,7 +42,16 @@ async def read_label(_: Call[Label]) -> Result:
 
 
 READ_LABEL = Tool(name="label.read", description="Read the label.", forward=read_label, read_only=True)
-TOOLS = [undoable(write_label, undo=erase_label, idempotent=True, stands_if=("ink", "permanent")), READ_LABEL]
+TOOLS = [
+    undoable(
+        write_label,
+        undo=erase_label,
+        idempotent=True,
+        stands_if=("ink", "permanent"),
+        **new_keywords(creates=True, undo_idempotent=True),
+    ),
+    READ_LABEL,
+]
 ACTIVITIES = [answer_as_scripted]
 
 

@@ -6,6 +6,7 @@ from temporalio import activity, workflow
 from temporalio.exceptions import ApplicationError
 
 from rescind import Saga, undoable
+from tests.compat.keywords import new_keywords
 from tests.compat.patches.scenarios import WRITE, Write
 
 
@@ -17,7 +18,13 @@ async def tag_note(text: str) -> None: ...
 async def untag_note(text: str) -> None: ...
 
 
-undoable(tag_note, undo=untag_note, idempotent=True, undo_timeout=timedelta(seconds=5))
+undoable(
+    tag_note,
+    undo=untag_note,
+    idempotent=True,
+    undo_timeout=timedelta(seconds=5),
+    **new_keywords(creates=True, undo_idempotent=True),
+)
 
 
 @workflow.defn

@@ -7,6 +7,7 @@ from datetime import timedelta
 from temporalio import activity, workflow
 
 from rescind import Saga, undoable
+from tests.compat.keywords import new_keywords
 
 
 @activity.defn
@@ -21,7 +22,7 @@ async def return_locker() -> None: ...
 async def count_lockers() -> None: ...
 
 
-undoable(rent_locker, undo=return_locker, idempotent=True)
+undoable(rent_locker, undo=return_locker, idempotent=True, **new_keywords(creates=True, undo_idempotent=True))
 
 
 @workflow.defn(sandboxed=False)

@@ -7,6 +7,7 @@ from temporalio.common import RetryPolicy
 
 with workflow.unsafe.imports_passed_through():
     from rescind import Saga, undoable
+    from tests.compat.keywords import new_keywords
 
 
 @activity.defn
@@ -22,7 +23,9 @@ async def recall_parcel() -> None:
     pass
 
 
-undoable(lose_parcel, undo=recall_parcel, lookup=find_parcel, lookup_by_key=True)
+undoable(
+    lose_parcel, undo=recall_parcel, lookup=find_parcel, lookup_by_key=True, **new_keywords(idempotent=False)
+)
 
 
 @workflow.defn

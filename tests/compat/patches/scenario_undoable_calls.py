@@ -6,6 +6,7 @@ from temporalio import activity, workflow
 from temporalio.exceptions import ApplicationError
 
 from rescind import Saga, undoable
+from tests.compat.keywords import new_keywords
 
 
 @activity.defn
@@ -18,7 +19,12 @@ async def pin_note(text: str) -> None:
 async def unpin_note(text: str) -> None: ...
 
 
-undoable(pin_note, undo=unpin_note, refused=["Empty"])
+undoable(
+    pin_note,
+    undo=unpin_note,
+    refused=["Empty"],
+    **new_keywords(creates=True, idempotent=True, undo_idempotent=True),
+)
 
 
 @workflow.defn

@@ -11,6 +11,7 @@ with workflow.unsafe.imports_passed_through():
     from rescind import RescindPlugin, Saga, undoable
     from rescind.agents import AgentCalls
     from rescind.plans import ExecutePlan, ExecutePlanInput, Plan
+    from tests.compat.keywords import new_keywords
 
 
 @activity.defn
@@ -22,7 +23,11 @@ async def rent_pitch(total_nights: int = 1, amount: int = 0) -> dict[str, Any]:
 async def release_pitch(booking: dict[str, Any]) -> None: ...
 
 
-TOOLS = [undoable(rent_pitch, undo=release_pitch, idempotent=True)]
+TOOLS = [
+    undoable(
+        rent_pitch, undo=release_pitch, idempotent=True, **new_keywords(creates=True, undo_idempotent=True)
+    )
+]
 
 
 @workflow.defn

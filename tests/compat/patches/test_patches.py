@@ -118,7 +118,13 @@ async def test_skipping_the_old_branch_fails_replay(name: str, patch: Patch) -> 
 async def test_settled_step_replays_without_its_lookup(monkeypatch: pytest.MonkeyPatch) -> None:
     scenario = find_scenario_module("rescind-settles-by-one-name")
     monkeypatch.delitem(UNDOABLE_ACTIVITIES, "lose_parcel")
-    undoable(scenario.lose_parcel, undo=scenario.recall_parcel)
+    undoable(
+        scenario.lose_parcel,
+        undo=scenario.recall_parcel,
+        creates=True,
+        idempotent=False,
+        undo_idempotent=True,
+    )
     await replay("rescind-settles-by-one-name")
 
 

@@ -16,6 +16,7 @@ from rescind import Call, Receipt, Request, RescindPlugin, Restoration, Result, 
 from rescind.evidence import Refused
 from rescind.ledger import install
 from rescind.recovery import Sweeping
+from tests.compat.keywords import new_keywords
 
 
 class Parcel(Request):
@@ -71,7 +72,7 @@ async def refund(name: str) -> None:
     log_call(name, "refund")
 
 
-undoable(charge, undo=refund)
+undoable(charge, undo=refund, **new_keywords(creates=True, idempotent=False, undo_idempotent=False))
 PACK = Tool(
     name="depot.pack", description="Pack a parcel.", forward=pack, compensate=unpack, is_reversible=True
 )

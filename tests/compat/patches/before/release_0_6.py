@@ -12,6 +12,7 @@ from temporalio.exceptions import FailureError
 from rescind import Call, Risk, Saga, StepFailed, Tool, undoable_remote
 from rescind.agents import AgentCalls, ChatTurn
 from rescind.agents.openai_agents import saga_tools
+from tests.compat.keywords import new_keywords
 from tests.compat.patches import scenario_cancel_with_signal, scenario_framework_reads, scenarios
 from tests.compat.patches.before.channels import Pager
 from tests.compat.patches.before.openai_model import make_agent, make_openai_plugins
@@ -44,7 +45,13 @@ ANNOUNCE = Tool(
     risk=Risk.HIGH,
     max_provider_delay=timedelta(0),
 )
-undoable_remote("archive_note", undo="unarchive_note", task_queue="archive", idempotent=True)
+undoable_remote(
+    "archive_note",
+    undo="unarchive_note",
+    task_queue="archive",
+    idempotent=True,
+    **new_keywords(creates=True, undo_idempotent=False),
+)
 
 
 @workflow.defn(sandboxed=False)

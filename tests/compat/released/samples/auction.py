@@ -20,6 +20,7 @@ from temporalio.worker import Worker
 
 from rescind import Applied, RescindPlugin, Risk, Saga, idempotency_key, undoable, undoable_remote
 from rescind.ledger import install
+from tests.compat.keywords import new_keywords
 
 QUEUE = "auction"
 FOREVER = timedelta(days=36_000)
@@ -101,11 +102,18 @@ async def uninsure_lot(lot: str) -> None:
 
 _KEYED: dict[str, Any] = {"idempotent": True, "rejected": ["Declined"]}
 _WITH_LOOKUP = _KEYED | {"lookup": find_lot_record, "max_provider_delay": timedelta(0)}
-undoable(reserve_lot, undo=release_lot, **_KEYED)
+_WITH_LOOKUP |= new_keywords(lookup_by_key=True)
+undoable(reserve_lot, undo=release_lot, **_KEYED, **new_keywords(creates=True, undo_idempotent=True))
 undoable(collect_bid, undo=return_bid, **_WITH_LOOKUP)
 undoable(pay_consignor, undo=None, risk=Risk.HIGH, **_WITH_LOOKUP)
 undoable(export_lot, undo=None, risk=Risk.CRITICAL, **_KEYED)
-undoable_remote(insure_lot, undo=uninsure_lot, idempotent=False, failed_if=lambda result: "error" in result)
+undoable_remote(
+    insure_lot,
+    undo=uninsure_lot,
+    idempotent=False,
+    failed_if=lambda result: "error" in result,
+    **new_keywords(creates=True, undo_idempotent=False),
+)
 _CALLS = {
     "reserve": reserve_lot,
     "collect": collect_bid,

@@ -19,6 +19,7 @@ from temporalio.worker import Worker
 from rescind import RescindPlugin, Risk, Saga, undoable
 from rescind.ledger import install
 from rescind.reconciliation import Alert
+from tests.compat.keywords import new_keywords
 
 QUEUE = "bakery"
 
@@ -72,7 +73,13 @@ async def light_oven(name: str) -> None:
     _write(name, "light")
 
 
-undoable(send_van, undo=recall_van, idempotent=False, refused=["Down"])
+undoable(
+    send_van,
+    undo=recall_van,
+    idempotent=False,
+    refused=["Down"],
+    **new_keywords(creates=True, undo_idempotent=False),
+)
 undoable(
     put_label,
     undo=remove_label,
@@ -81,6 +88,7 @@ undoable(
     refused=["Down"],
     effect_id=lambda arguments, _: arguments.name,
     max_provider_delay=timedelta(0),
+    **new_keywords(lookup_by_key=False),
 )
 undoable(light_oven, undo=None, idempotent=True, risk=Risk.HIGH)
 

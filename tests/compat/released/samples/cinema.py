@@ -21,6 +21,7 @@ from rescind.ledger import install
 from rescind.planner import planner_activities
 from rescind.reconciliation import Alert
 from rescind.recovery import Sweeping
+from tests.compat.keywords import new_keywords
 
 QUEUE = "cinema"
 
@@ -51,8 +52,10 @@ async def void_stub(name: str) -> None:
     _write(name, "void")
 
 
-HOLD = undoable(hold_chair, undo=free_chair, idempotent=True)
-undoable(print_stub, undo=void_stub, idempotent=True)
+HOLD = undoable(
+    hold_chair, undo=free_chair, idempotent=True, **new_keywords(creates=True, undo_idempotent=False)
+)
+undoable(print_stub, undo=void_stub, idempotent=True, **new_keywords(creates=True, undo_idempotent=False))
 
 
 @workflow.defn(sandboxed=False)

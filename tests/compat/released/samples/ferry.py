@@ -20,6 +20,7 @@ from temporalio.worker import Worker
 
 from rescind import NON_RETRYABLE, Applied, RescindPlugin, Risk, Saga, undoable, undoable_remote
 from rescind.ledger import install
+from tests.compat.keywords import new_keywords
 
 QUEUE = "ferry"
 FOREVER = timedelta(days=36_000)
@@ -116,10 +117,30 @@ async def sound_horn(name: str) -> None:
 
 _KEYLESS: dict[str, Any] = {"idempotent": False, "rejected": NON_RETRYABLE}
 undoable(book_cabin, undo=cancel_cabin, lookup=find_cabin, lookup_by_key=True, **_KEYLESS)
-undoable(hold_lane, undo=free_lane, idempotent=True, undo_timeout=timedelta(seconds=15))
+undoable(
+    hold_lane,
+    undo=free_lane,
+    idempotent=True,
+    undo_timeout=timedelta(seconds=15),
+    **new_keywords(creates=True, undo_idempotent=False),
+)
 undoable(board_ferry, undo=None, risk=Risk.HIGH, **_KEYLESS)
-undoable_remote(pay_fare, undo=repay_fare, lookup=find_fare, lookup_by_key=True, **_KEYLESS)
-undoable_remote(pay_toll, undo=repay_fare, lookup=find_fare, lookup_by_key=True, idempotent=False)
+undoable_remote(
+    pay_fare,
+    undo=repay_fare,
+    lookup=find_fare,
+    lookup_by_key=True,
+    **_KEYLESS,
+    **new_keywords(undo_idempotent=False),
+)
+undoable_remote(
+    pay_toll,
+    undo=repay_fare,
+    lookup=find_fare,
+    lookup_by_key=True,
+    idempotent=False,
+    **new_keywords(undo_idempotent=False),
+)
 _CALLS = {"book": book_cabin, "hold": hold_lane, "board": board_ferry, "horn": sound_horn}
 _REMOTE_CALLS = {"fare": pay_fare, "toll": pay_toll}
 

@@ -30,6 +30,7 @@ from rescind import (
 )
 from rescind.encryption import KeyRing
 from rescind.evidence import Conflict
+from tests.compat.keywords import new_keywords
 
 QUEUE, LENDER_QUEUE = "gallery", "gallery-lender"
 
@@ -107,8 +108,21 @@ PAINT = Tool(
     acts_on=("walls/{wall}",),
     quick=True,
 )
-undoable(hang_picture, undo=remove_picture, lookup=find_picture, idempotent=True)
-undoable_remote("LendStatue", undo="RecallStatue", lookup="FindStatue", lookup_by_key=True, idempotent=True)
+undoable(
+    hang_picture,
+    undo=remove_picture,
+    lookup=find_picture,
+    idempotent=True,
+    **new_keywords(lookup_by_key=True),
+)
+undoable_remote(
+    "LendStatue",
+    undo="RecallStatue",
+    lookup="FindStatue",
+    lookup_by_key=True,
+    idempotent=True,
+    **new_keywords(undo_idempotent=True),
+)
 
 
 @dataclass

@@ -22,6 +22,7 @@ from rescind.ledger import install
 from rescind.planner import planner_activities
 from rescind.plans import ExecutePlan
 from rescind.reconciliation import Alert
+from tests.compat.keywords import new_keywords
 
 QUEUE = "garage"
 _BAY, _PAYMENT = "bay_7Kq2xW9d", "pi_3Nq8xK2eZv"
@@ -99,8 +100,21 @@ undoable(
     lock=True,
     verify_within=timedelta(seconds=1),
 )
-undoable(pay_fee, undo=refund_fee, lookup=find_fee, idempotent=False, max_provider_delay=timedelta(0))
-MOVE = undoable(move_gate, undo=reset_gate, idempotent=True, rejected=["Declined"])
+undoable(
+    pay_fee,
+    undo=refund_fee,
+    lookup=find_fee,
+    idempotent=False,
+    max_provider_delay=timedelta(0),
+    **new_keywords(lookup_by_key=False),
+)
+MOVE = undoable(
+    move_gate,
+    undo=reset_gate,
+    idempotent=True,
+    rejected=["Declined"],
+    **new_keywords(detect_conflicts=False, undo_idempotent=True),
+)
 
 
 @workflow.defn(sandboxed=False)

@@ -15,6 +15,7 @@ from temporalio.worker import Worker
 from rescind import RescindPlugin, Saga, undoable
 from rescind.evidence import Conflict
 from rescind.sql import undoable_transaction
+from tests.compat.keywords import new_keywords
 
 QUEUE = "pantry"
 TABLES = """
@@ -73,9 +74,11 @@ async def ring_bell(meal: str) -> None:
     """Serve as a call without a declaration."""
 
 
-JAR = undoable_transaction(connect_database, take_jar, undo=return_jar)
-LABEL = undoable_transaction(connect_database, add_label, undo=remove_label)
-undoable(pay, undo=repay, idempotent=False)
+JAR = undoable_transaction(
+    connect_database, take_jar, undo=return_jar, **new_keywords(detect_conflicts=False)
+)
+LABEL = undoable_transaction(connect_database, add_label, undo=remove_label, **new_keywords(creates=True))
+undoable(pay, undo=repay, idempotent=False, **new_keywords(creates=True, undo_idempotent=False))
 ACTIVITIES = {"jar": JAR.do, "label": LABEL.do, "pay": pay, "bell": ring_bell}
 
 

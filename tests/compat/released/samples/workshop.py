@@ -29,6 +29,7 @@ from rescind import (
     undoable,
 )
 from rescind.evidence import Conflict
+from tests.compat.keywords import new_keywords
 
 QUEUE = "workshop"
 VERSION = WorkerDeploymentVersion("workshop", "v1")
@@ -131,6 +132,7 @@ undoable(
     state=read_varnish,
     failed_if=lambda result: result != "done",
     acts_on=("finishes/{frame}",),
+    **new_keywords(idempotent=True),
 )
 undoable(engrave, undo=None, risk=Risk.HIGH)
 ACTIVITIES = {
