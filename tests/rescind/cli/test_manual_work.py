@@ -86,7 +86,10 @@ for each, lookup in ((take_fee, None), (buy_stamp, find_stamp), (buy_blind, None
         each,
         undo=void_sale,
         lookup=lookup,
+        lookup_by_key=bool(lookup),
+        creates=True,
         idempotent=True,
+        undo_idempotent=True,
         refused=["Unavailable"],
         max_provider_delay=SECOND / 5,
     )

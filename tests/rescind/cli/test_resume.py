@@ -108,7 +108,15 @@ STEPS = [take_payment, buy_postage, send_letter, call_courier]
 undoable(book_van, undo=cancel_van, idempotent=True, undo_idempotent=True, creates=True)
 undoable(take_payment, undo=None, risk=Risk.HIGH, idempotent=True)
 undoable(send_letter, undo=None, risk=Risk.HIGH, idempotent=True)
-undoable(buy_postage, undo=None, risk=Risk.HIGH, idempotent=True, lookup=find_postage, rejected=["Declined"])
+undoable(
+    buy_postage,
+    undo=None,
+    risk=Risk.HIGH,
+    idempotent=True,
+    lookup=find_postage,
+    lookup_by_key=True,
+    rejected=["Declined"],
+)
 undoable_remote(call_courier, undo=None, risk=Risk.HIGH, idempotent=False)
 
 

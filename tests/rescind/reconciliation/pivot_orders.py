@@ -110,17 +110,18 @@ async def burn_far(item: Item) -> str:
 
 _FAR: dict[str, Any] = {"idempotent": False, "rejected": ["Declined"], "task_queue": PROVIDER_QUEUE}
 _NEXUS: dict[str, Any] = {"idempotent": True, "refused": ["Declined"], "service": Courier}
+_RECALLED: dict[str, Any] = {"creates": True, "undo_idempotent": True}
 
 undoable(
     post_item, undo=recall_item, idempotent=False, rejected=["Declined"], undo_idempotent=True, creates=True
 )
 undoable(burn_item, undo=None, risk=Risk.HIGH)
-undoable_remote(post_far, undo=recall_far, **_FAR)
+undoable_remote(post_far, undo=recall_far, **_RECALLED, **_FAR)
 undoable_remote(burn_far, undo=None, risk=Risk.HIGH, **_FAR)
-undoable_remote(Courier.send, undo=Courier.recall, **_NEXUS)
+undoable_remote(Courier.send, undo=Courier.recall, **_RECALLED, **_NEXUS)
 undoable_remote(Courier.announce, undo=None, risk=Risk.HIGH, **_NEXUS)
-undoable_remote(Courier.notify, undo=Courier.recall, **_NEXUS)
-undoable_remote("notify", undo="recall", **_NEXUS | {"service": "Mailroom"})
+undoable_remote(Courier.notify, undo=Courier.recall, **_RECALLED, **_NEXUS)
+undoable_remote("notify", undo="recall", **_RECALLED, **_NEXUS | {"service": "Mailroom"})
 
 KINDS: dict[str, Any] = {
     "tool": toy.MAKE_BLIND,
