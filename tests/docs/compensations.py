@@ -22,7 +22,7 @@ def is_simply_retried(tool: AnyTool) -> bool:
     kind = get_step_kind(tool)
     facts = UndoFacts(
         declared=read_declaration(tool),
-        tool=ToolFacts(is_transactional=kind.is_transactional),
+        tool=ToolFacts(is_transactional=kind.is_transactional, is_undo_idempotent=kind.is_undo_idempotent),
         stored=StepFacts(unknown_undo=UnknownCompensation()),
         ledger=LedgerFacts(),
         attempt=AttemptFacts(sends_key=kind.undo_names_key),

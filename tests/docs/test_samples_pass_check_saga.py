@@ -132,7 +132,7 @@ from temporalio import workflow
 from rescind import Saga, undoable_remote
 import checkout
 
-undoable_remote("book", service="Shipping", undo="cancel", idempotent=True, refused=["NoCourier"])
+undoable_remote("book", service="Shipping", undo="cancel", creates=True, idempotent=True, undo_idempotent=True, refused=["NoCourier"])
 
 @workflow.defn
 class ChargeAndShip:
