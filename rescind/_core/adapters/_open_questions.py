@@ -81,12 +81,16 @@ _LOCAL_WRITES = {
 
 _REMOTE_WRITES = {
     **_WRITES,
-    _GET_OR_CREATE: _LOCAL_WRITES[_GET_OR_CREATE].removesuffix(")") + ", undo_idempotent=False)",
+    _GET_OR_CREATE: (
+        '{start}, undo={undo}, parameters=["name"], lookup="find_by_name", effect_id=lambda args, result: args.name, '
+        "idempotent=True, undo_idempotent=False)"
+    ),
     f"{_OVERWRITE}, if the call returns the old one, and the undo fails unless the new one is still there": (
-        '{start}, undo={undo}, undo_args=lambda args, old: [args.name, args.value, old], '
+        '{start}, undo={undo}, parameters=["name", "value"], undo_args=lambda args, old: [args.name, args.value, old], '
         'acts_on=("records/{{name}}",), lock=True, detect_conflicts=False, idempotent=False, undo_idempotent=False)'
     ),
 }
+"""The call is given by its name, so an example that reads an argument needs `parameters`."""
 
 
 def find_write_question(
