@@ -15,7 +15,6 @@ from rescind._core.protocol._undo_rules import (
     decide_undo,
     grade_undo,
     has_overruled_lookup,
-    has_refuted_guess,
     is_blind_repeat,
     is_unguarded_repeat,
     is_unrepeated,
@@ -39,11 +38,12 @@ WORDS = {
     "fails": {"finding": Finding.FAILED},
     "cannot_tell": {"finding": Finding.INCONCLUSIVE},
     "no_lookup": {"finding": Finding.NO_LOOKUP, "is_adapted": False, "has_lookup": False},
-    "tool": {"is_adapted": False},
+    "tool": {"is_adapted": False, "is_tool": True},
+    "state": {"finding": Finding.NO_LOOKUP, "is_adapted": False, "has_state": True},
+    "repeatable": {"is_undo_idempotent": True},
+    "unrepeatable": {"is_undo_idempotent": False},
     "new_lookup": {"had_lookup": False},
-    "by_key": {"now": Baseline(lookup="absent", is_keyed=True, checksum="guessed")},
-    "by_arguments": {"now": Baseline(lookup="absent", is_keyed=False, checksum="guessed")},
-    "by_new_code": {"now": Baseline(lookup="absent", is_keyed=False, checksum="new")},
+    "by_key": {"now": Baseline(lookup="absent", is_keyed=True)},
     "baseline": {"before": Baseline(lookup="absent")},
     "existed": {"before": Baseline(lookup="found", digest="earlier")},
     "failed_baseline": {"before": Baseline(lookup="unavailable")},
@@ -57,9 +57,12 @@ WORDS = {
     "lost_with_helpers_key": {"unknown_undo": UnknownCompensation(names_key=False, has_read_key=True)},
     "lost_without_key": {"unknown_undo": UnknownCompensation(names_key=False)},
     "lost_in_two_versions": {"unknown_undo": UnknownCompensation(names_key=True, was_changed=True)},
+    "allowed": {"unknown_undo": UnknownCompensation(seconds_ago=10, is_retry_allowed=True)},
     "ending_delay": {"repeat_delay": 10.5},
     "short_delay": {"repeat_delay": 5},
     "long_delay": {"repeat_delay": 30},
+    "short_deadline": {"max_repeat_delay": 8},
+    "long_deadline": {"max_repeat_delay": 14},
     "slow_undo": {"undo_delay": 30},
     "unchecked": {"was_seen_last": False},
     "retried": {"extra_attempts": 1},
@@ -81,7 +84,6 @@ def build_facts(words: str) -> UndoFacts:
                 was_seen=given.get("was_seen", False),
                 may_be_repeated=given.pop("may_be_repeated", False),
                 was_blind=given.pop("was_blind", False),
-                was_found_without_key=given.pop("was_found_without_key", False),
                 at=datetime.now(UTC),
             )
     stored = StepFacts(**{name: given.pop(name) for name in StepFacts.model_fields.keys() & given.keys()})
@@ -117,8 +119,6 @@ def build_facts(words: str) -> UndoFacts:
         ("misses was_escalated states_delay", Action.COMPENSATE),
         ("misses was_escalated is_system_unknown", Action.COMPENSATE),
         ("misses was_seen", Action.COMPENSATE),
-        ("misses lost", Action.COMPENSATE),
-        ("fails lost", Action.COMPENSATE),
         ("misses lost was_seen", Action.UNDONE),
         ("misses lost was_seen long_delay", Action.UNDONE),
         ("misses lost was_seen may_land", Action.WAIT),
@@ -127,16 +127,59 @@ def build_facts(words: str) -> UndoFacts:
         ("misses lost was_seen is_idempotent sends_key", Action.COMPENSATE),
         ("misses lost was_seen undoes_remainder", Action.COMPENSATE),
         ("misses lost was_seen is_transactional", Action.COMPENSATE),
-        ("misses lost was_seen is_explicit", Action.COMPENSATE),
         ("fails lost was_seen", Action.RETRY),
         ("finds lost was_seen long_delay", Action.WAIT),
         ("finds lost was_seen short_delay", Action.COMPENSATE),
-        ("no_lookup lost long_delay", Action.COMPENSATE),
         ("finds exact", Action.VERIFY_LATER),
         ("finds exact is_overdue", Action.ESCALATE),
         ("finds_another exact retried has_effect_id", Action.COMPENSATE),
         ("finds_another exact baseline has_effect_id", Action.UNDONE),
         ("no_lookup exact may_have_duplicate", Action.ESCALATE),
+        # A compensation with an unknown outcome is repeated only on a declaration, a read or an operator's retry.
+        ("no_lookup lost", Action.ESCALATE),
+        ("no_lookup lost long_delay", Action.ESCALATE),
+        ("no_lookup lost is_idempotent", Action.ESCALATE),
+        ("no_lookup lost undo_if_unsure", Action.ESCALATE),
+        ("no_lookup lost was_escalated", Action.ESCALATE),
+        ("no_lookup lost keyed", Action.COMPENSATE),
+        ("no_lookup lost keyed unrepeatable", Action.ESCALATE),
+        ("no_lookup lost repeatable", Action.COMPENSATE),
+        ("no_lookup lost_without_key repeatable names_key", Action.ESCALATE),
+        ("no_lookup lost undoes_remainder", Action.COMPENSATE),
+        ("no_lookup lost tool", Action.COMPENSATE),
+        ("no_lookup allowed", Action.COMPENSATE),
+        ("no_lookup unrepeatable", Action.COMPENSATE),
+        ("no_lookup lost exact", Action.UNDONE),
+        ("misses lost", Action.ESCALATE),
+        ("misses lost long_delay", Action.WAIT),
+        ("misses allowed", Action.COMPENSATE),
+        ("misses allowed was_seen", Action.UNDONE),
+        ("misses lost was_seen repeatable", Action.COMPENSATE),
+        ("fails lost", Action.RETRY),
+        ("fails lost repeatable", Action.COMPENSATE),
+        ("fails allowed", Action.COMPENSATE),
+        ("cannot_tell lost was_seen", Action.ESCALATE),
+        ("finds lost unrepeatable", Action.COMPENSATE),
+        ("finds lost was_seen slow_undo", Action.WAIT),
+        ("finds_another lost was_seen baseline", Action.ESCALATE),
+        ("state lost long_delay", Action.WAIT),
+        ("state lost short_delay", Action.COMPENSATE),
+        # So is the workflow's own call, which waits only as long as its timeout allows.
+        ("no_lookup lost is_explicit", Action.ESCALATE),
+        ("no_lookup lost is_explicit repeatable", Action.COMPENSATE),
+        ("misses lost was_seen is_explicit", Action.UNDONE),
+        ("fails lost is_explicit", Action.RETRY),
+        ("finds lost is_explicit long_delay", Action.WAIT),
+        ("finds lost is_explicit long_delay long_deadline", Action.WAIT),
+        ("finds lost is_explicit long_delay short_deadline", Action.COMPENSATE),
+        # An upsert whose lookup was down may have found an older record.
+        ("finds is_idempotent is_undone_by_name", Action.ESCALATE),
+        ("finds is_undone_by_name", Action.COMPENSATE),
+        ("misses is_idempotent is_undone_by_name", Action.COMPENSATE),
+        ("finds is_idempotent is_undone_by_name was_absent", Action.COMPENSATE),
+        ("finds is_idempotent is_undone_by_name is_explicit", Action.COMPENSATE),
+        ("finds is_idempotent is_undone_by_name is_confirmed", Action.COMPENSATE),
+        ("finds is_idempotent is_undone_by_name is_repeat_requested", Action.COMPENSATE),
         # Another saga's work is not removed.
         ("finds has_conflict", Action.ESCALATE),
         ("finds lacks_baseline", Action.ESCALATE),
@@ -190,7 +233,6 @@ def build_facts(words: str) -> UndoFacts:
         ("finds_zero lost was_seen", Action.UNDONE),
         ("finds_earlier lost was_seen", Action.UNDONE),
         ("misses_blindly lost was_seen", Action.UNDONE),
-        ("cannot_tell lost was_seen", Action.COMPENSATE),
         ("finds lost was_seen ending_delay", Action.WAIT),
         ("finds just_lost was_seen", Action.COMPENSATE),
         # A key makes the repeat harmless only if no deploy has added or removed it.
@@ -257,6 +299,9 @@ def test_facts_decide_the_next_action(words: str, action: Action) -> None:
         ("no_lookup", False),
         ("no_lookup lost", True),
         ("no_lookup lost is_idempotent sends_key", False),
+        ("no_lookup lost repeatable", False),
+        ("no_lookup lost keyed unrepeatable", True),
+        ("finds lost was_seen long_delay short_deadline", False),
         ("cannot_tell lost was_seen", True),
         ("finds lost was_seen", False),
         ("finds lost was_seen slow_undo", True),
@@ -292,7 +337,6 @@ def test_repeat_is_blind_unless_the_lookup_shows_that_the_earlier_call_failed(
         ("no_lookup residue may_be_repeated", Grade.RESIDUE),
         ("no_lookup nothing may_be_repeated", Grade.NOTHING),
         ("no_lookup nothing is_system_unknown", Grade.UNVERIFIED),
-        ("misses exact is_transactional has_twin", Grade.UNVERIFIED),
         ("misses exact is_transactional has_twin states_sharing", Grade.EXACT),
         ("misses was_seen", Grade.NOTHING),
         ("misses was_seen rejected", Grade.UNVERIFIED),
@@ -304,7 +348,7 @@ def test_repeat_is_blind_unless_the_lookup_shows_that_the_earlier_call_failed(
         ("misses", Grade.UNVERIFIED),
         ("misses is_authoritative", Grade.NOTHING),
         ("misses is_authoritative rejected", Grade.UNVERIFIED),
-        # A compensation's own grade stands, and a marker is doubted only beside another saga's equal call.
+        # A compensation's own grade stands.
         ("misses residue was_seen", Grade.RESIDUE),
         ("misses exact is_system_unknown", Grade.EXACT),
         ("misses exact has_twin", Grade.EXACT),
@@ -341,11 +385,6 @@ def test_effect_counts_as_replaced_only_when_an_operator_repeats_its_undo() -> N
     assert not build_facts("finds baseline").is_replaced
 
 
-def test_database_step_with_a_twin_gets_only_the_advice_for_shared_rows() -> None:
-    detail = grade_undo(build_facts("misses unverified was_seen is_transactional has_twin")).detail
-    assert (detail.count("acts_on="), detail.count("effect_id=")) == (1, 1)
-
-
 def test_doubt_keeps_what_the_compensation_reported() -> None:
     assert grade_undo(build_facts("no_lookup residue may_be_repeated")).detail.endswith("; returned")
 
@@ -357,7 +396,11 @@ def test_doubt_keeps_what_the_compensation_reported() -> None:
         ("was_seen", 0),
         ("lost keyed", 0),
         ("lost tool", 0),
-        ("lost is_explicit", 0),
+        ("lost repeatable", 0),
+        ("lost is_explicit", 20),
+        ("lost is_explicit long_deadline", 4),
+        ("lost state", 20),
+        ("lost state restores_old_value", 0),
     ],
 )
 def test_repeat_waits_for_the_rest_of_the_providers_delay(words: str, seconds: float) -> None:
@@ -376,6 +419,9 @@ def test_repeat_waits_for_the_rest_of_the_providers_delay(words: str, seconds: f
         ("misses_blindly was_seen lost is_authoritative", True),
         ("misses_blindly exact", False),
         ("misses rejected", False),
+        ("misses rejected is_old", True),
+        ("misses rejected is_old is_authoritative", False),
+        ("misses rejected is_old tool", False),
         ("misses rejected was_seen", True),
         ("misses rejected lost", True),
         ("misses tool may_be_half_undone", True),
@@ -409,7 +455,11 @@ def test_compensation_that_may_have_stopped_halfway_alerts_and_is_marked(words: 
         ("misses_blindly lost names_key is_idempotent", True),
         ("answers_false lost names_key is_idempotent", True),
         ("finds lost names_key is_idempotent", False),
-        ("misses lost names_key is_idempotent is_explicit", False),
+        ("no_lookup lost names_key is_idempotent", True),
+        ("cannot_tell lost names_key is_idempotent", True),
+        ("misses lost names_key is_idempotent is_explicit", True),
+        ("misses allowed names_key is_idempotent", False),
+        ("misses lost names_key is_idempotent repeatable", False),
         ("misses names_key is_idempotent", False),
         ("misses lost names_key", False),
         ("misses lost is_idempotent", False),
@@ -447,21 +497,3 @@ def test_repeat_that_its_key_did_not_guard_alerts(words: str, alerts: bool) -> N
 )
 def test_compensation_that_an_earlier_lookup_might_have_prevented_alerts(words: str, alerts: bool) -> None:
     assert has_overruled_lookup(build_facts(f"misses_blindly {words}")) is alerts
-
-
-@pytest.mark.parametrize(
-    ("words", "alerts"),
-    [
-        ("misses by_arguments exact was_found_without_key", True),
-        ("misses by_key exact was_found_without_key", False),
-        ("misses by_new_code exact was_found_without_key", False),
-        ("fails exact was_found_without_key", False),
-        ("misses by_arguments exact", False),
-        ("misses by_arguments", False),
-        ("misses by_arguments nothing was_found_without_key", False),
-        ("misses by_arguments exact was_found_without_key is_explicit", False),
-        ("misses by_arguments exact was_found_without_key is_confirmed", False),
-    ],
-)
-def test_undo_without_a_baseline_alerts_if_the_lookup_never_read_its_key(words: str, alerts: bool) -> None:
-    assert has_refuted_guess(build_facts(words), "guessed") is alerts
