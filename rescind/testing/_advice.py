@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from rescind._core.adapters._declaration import get_adapter
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
-from rescind._core.adapters._step_kind import get_step_kind
+from rescind._core.adapters._step_kind import get_step_kind, has_state
 from rescind._core.contract._models import Repeat
 from rescind._core.contract._tool import AnyTool
 
@@ -17,6 +17,11 @@ def is_idempotent(tool: AnyTool) -> bool:
     """Return whether the declaration states that a retry cannot repeat the effect."""
     adapter = get_adapter(tool)
     return adapter.is_idempotent(tool) if adapter else tool.repeats is Repeat.DEDUPLICATED
+
+
+def never_repeats_undo(tool: AnyTool) -> bool:
+    """Return whether only an operator can repeat the compensation after an unknown outcome."""
+    return get_step_kind(tool).is_undo_idempotent is False and not (tool.lookup or tool.undoes_remainder)
 
 
 def explain_duplicate(tool: AnyTool) -> str:
@@ -91,9 +96,9 @@ def explain_unrepeated_undo(tool: AnyTool | None) -> str:
     """Advise on a compensation that was not repeated after its response was lost."""
     advice = (
         "The compensation never returned and was not repeated, so an operator is alerted to check its work. "
-        "Send `idempotency_key()` from the compensation of an `idempotent=True` step. Otherwise declare "
+        "Send `idempotency_key()` from the compensation and declare `undo_idempotent=True`. Otherwise declare "
         "`undoes_remainder=True` if it undoes only what remains, or `authoritative_lookup=True` if it makes a single "
-        "write and the lookup is always current"
+        "write and the step has a lookup that is always current"
     )
     return get_step_kind(tool).note_exclusions(tool, advice) if tool else advice
 
@@ -106,12 +111,19 @@ def explain_ineffective_undo() -> str:
     )
 
 
-def explain_repeated_undo() -> str:
+def explain_repeated_undo(tool: AnyTool | None) -> str:
     """Advise on a compensation that left a change of its own after its response was lost."""
-    return (
+    advice = (
         "The compensation was repeated after its response was lost. Send `idempotency_key()` with its request, or make "
         "it undo only what remains"
     )
+    if tool is None or not _is_activity(tool) or get_step_kind(tool).is_transactional:
+        return advice
+    if tool.undoes_remainder:
+        return f"{advice}. Otherwise replace `undoes_remainder=True` with `undo_idempotent=False`"
+    if get_step_kind(tool).is_undo_idempotent is False:  # its lookup or `state` allowed the repeat
+        return advice
+    return f"{advice}. Otherwise declare `undo_idempotent=False`"
 
 
 def explain_broken_undo(step: str, error: str, *, is_unconfirmed: bool) -> str:
@@ -161,8 +173,8 @@ def explain_wrong_recovered_result() -> str:
     """Advise on a step that recovered from a lost response with a result that its compensation cannot use."""
     return (
         "After the lost response, the retry or the lookup gave another result than the first call, so the undo missed "
-        "the effect. Make both return what that call would have returned. Read a previous value in an earlier "
-        "activity, because a retry reads the new one"
+        "the effect. Make both return what that call would have returned. To restore a previous value, declare "
+        "`state=` and `restores=`, because a retry reads the new one"
     )
 
 
@@ -206,8 +218,14 @@ def explain_lost_work(tool: AnyTool, *, is_from_saga: bool = True) -> str:
         return f"Return whether the step created its row, and spare any other{by_id}, or {_NARROW_UNDO}"
     if not _is_activity(tool):
         return f"Return a result with `changed=False` if the effect already exists{by_id}, or {_NARROW_UNDO}"
+    if has_state(tool):
+        return f"Pass the old value to the compensation with `restores=`, or {_NARROW_UNDO}"
     if tool.lookup is None:
-        return f"A lookup is missing. Declare one that finds an existing effect{by_id}, or {_NARROW_UNDO}"
+        problem = "`creates=True` is false" if get_step_kind(tool).creates else "A lookup is missing"
+        return (
+            f"{problem}. Declare a lookup that finds an existing effect, with `lookup_by_key=False`{by_id}, "
+            f"or {_NARROW_UNDO}"
+        )
     return (
         "The lookup did not show that the effect existed before the call. Make it search by the arguments and "
         f"declare `lookup_by_key=False`{by_id}, or {_NARROW_UNDO}"
@@ -256,7 +274,7 @@ def explain_shared_effect(tool: AnyTool) -> str:
     remedy = (
         "`effect_id`, or a lookup by key with `lookup_by_key=True`"
         if tool.lookup
-        else "A lookup that finds an existing effect, with `effect_id`"
+        else "A lookup that finds an existing effect, with `lookup_by_key=False` and `effect_id`"
     )
     return get_step_kind(tool).note_exclusions(tool, f"{remedy}, would avoid the alert.")
 

@@ -21,7 +21,13 @@ from rescind._core.protocol._payloads import StepResult
 from rescind._core.protocol._states import RecordState
 from rescind._core.worker._read_only import create_read_only_activity
 from rescind.testing import _world
-from rescind.testing._advice import explain_duplicate, explain_lost_work, is_idempotent
+from rescind.testing._advice import (
+    explain_duplicate,
+    explain_lost_work,
+    explain_repeated_undo,
+    is_idempotent,
+    never_repeats_undo,
+)
 from rescind.testing._check_context import (
     CheckFailed,
     CheckNotApplicable,
@@ -203,9 +209,16 @@ async def check_idempotent_undo(trial: ToolCheckContext) -> str:
     await step.run_with_crash(CrashPoint.AFTER_UNDO, step.undo)
     await _wait_until_undo_settles(trial, step, before)
     after_first = await trial.snapshot()
+    message, advice = "the second undo made further changes", explain_repeated_undo(trial.tool)
+    if never_repeats_undo(trial.tool):
+        await trial.try_undo_step(step)
+        trial.require_same(after_first, await trial.snapshot(), message)
+        return (
+            "The undo was left for an operator, because the tool has `undo_idempotent=False` and no lookup."
+        )
     await step.expire_in_flight()
     restoration = await trial.undo_step(step)
-    trial.require_same(after_first, await trial.snapshot(), "the second undo made further changes")
+    trial.require_same(after_first, await trial.snapshot(), message, advice)
     if restoration.grade is not Grade.NOTHING:
         trial.require_restored(before, after_first, restoration)
     return "The second undo succeeded and changed nothing."

@@ -303,7 +303,8 @@ class FaultRunEvaluator:
             return f"{step}: {_advice.explain_pending_effect()}"
         if run.plan[faulted] is Fault.LOST_ONCE and step.startswith(UNDO_PREFIX):
             has_own_change = any(step in change.whose for change in result.changes)
-            return f"{step}: {_advice.explain_repeated_undo()}" if has_own_change else ""
+            tool = run.tools.get(step.removeprefix(UNDO_PREFIX))
+            return f"{step}: {_advice.explain_repeated_undo(tool)}" if has_own_change else ""
         if run.plan[faulted] not in _RECOVERABLE_FAULTS or step not in run.tools:
             return ""
         tool = run.tools[step]
@@ -358,11 +359,20 @@ class FaultRunEvaluator:
             if not _advice.recognizes_declines(result.injector.tools.get(step)):
                 return f"{step}: {_advice.explain_undeclared_failure()}"
             del doubts[step]  # only the injected error is unknown to the step
-        if steps := sorted(result.sagas.unrepeated):
+        if steps := sorted(result.sagas.unrepeated | self._find_stuck_repeats(result)):
             tools = filter(None, map(result.injector.tools.get, steps))
             unsure = next((tool for tool in tools if tool.undo_if_unsure), None)
             return f"{', '.join(steps)}: {_advice.explain_unrepeated_undo(unsure)}"
         return next((f"{step}: {advice}" for step, advice in doubts.items() if advice), "")
+
+    def _find_stuck_repeats(self, result: RunResult) -> set[str]:
+        """Return the steps that are stuck because their compensation lost its response and must not be repeated."""
+        run = result.injector
+        lost = {
+            self._get_step_name(result, key) for key, fault in run.plan.items() if fault is Fault.LOST_ONCE
+        }
+        stuck = (step for step in result.sagas.unresolved & run.tools.keys() if UNDO_PREFIX + step in lost)
+        return {step for step in stuck if _advice.never_repeats_undo(run.tools[step])}
 
     def compare_with_paths(self, result: RunResult) -> list[StateDifference]:
         """Return how the run differs from each successful path. The first path is the baseline's."""

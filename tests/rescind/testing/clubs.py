@@ -90,7 +90,8 @@ class Club:
             activity.defn(name=f"undo_{self.name}")(leave),
         ]
         lookup = {"lookup": find, "lookup_by_key": self.searches_by == "key"} if has_lookup else {}
-        options = {"idempotent": True, "rejected": ["Declined"]} | lookup | options
+        claims = lookup or {"creates": True, "undo_idempotent": True}
+        options = {"idempotent": True, "rejected": ["Declined"]} | claims | options
         return undoable(join, undo=leave, undo_args=lambda args, key: [args.member, key], **options)
 
     def _join(self, member: str, key: str) -> str:

@@ -1,4 +1,4 @@
-"""The manual's HTTP step, and the same step with a catch-all. The provider is a dictionary."""
+"""The manual's HTTP step. The provider is a dictionary."""
 
 import json
 from datetime import timedelta
@@ -41,20 +41,12 @@ async def pay_by_card(order: str) -> str:
 undoable(pay_by_card, undo=repay_card, lookup=find_payment, idempotent=True, classify_error=http.proves)
 
 
-@activity.defn
-async def charge_wallet(order: str) -> str:
-    return await pay_by_card(order)
-
-
-undoable(charge_wallet, undo=repay_card, lookup=find_payment, idempotent=True, rejected=[httpx.HTTPError])
-
-
 @workflow.defn(sandboxed=False)
 class PayOverHttp:
-    """Calls the named activity."""
+    """Pays for an order."""
 
     @workflow.run
-    async def run(self, order: str, step: str) -> None:
+    async def run(self, order: str) -> None:
         async with Saga() as saga:
-            await workflow.execute_activity(step, order, start_to_close_timeout=timedelta(seconds=30))
+            await workflow.execute_activity(pay_by_card, order, start_to_close_timeout=timedelta(seconds=30))
             await saga.commit(final=True)

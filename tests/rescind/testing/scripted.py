@@ -55,7 +55,9 @@ def find(row):
 
 
 def declare(name, forward, undo, **options):
-    options = {"idempotent": True, "refused": ["Declined"], "late_for": timedelta(0)} | options
+    """Declare a step that claims to be safe to repeat, which is the mistake of `debit` and `double_refund`."""
+    claims = {"idempotent": True, "undo_idempotent": True, "creates": True}
+    options = claims | {"refused": ["Declined"], "late_for": timedelta(0)} | options
     undoable(define(name, forward), undo=define(f"undo_{name}", undo), **options)
 
 
@@ -81,17 +83,25 @@ declare("unclassified", put("payment"), drop("payment"), refused=())
 declare("declines", put("payment"), drop("payment"), refused=(), rejected=NON_RETRYABLE)
 declare("empty_undo", put("payment"), drop())
 declare("wrong_row", put("payment"), drop("stock"))
-declare("partial_undo", put("payment", "fee"), drop("payment"), lookup=find("payment"))
+declare("partial_undo", put("payment", "fee"), drop("payment"), lookup=find("payment"), lookup_by_key=False)
 declare("claims_exact", put("payment"), drop(result=Restoration.exact()))
 declare("residue", put("payment"), drop(result=Restoration.residue("kept")))
 declare("debit", append("debit"), drop("debit"))
-declare("blind_lookup", put("payment"), drop("payment"), lookup=lambda _: None)
+declare("blind_lookup", put("payment"), drop("payment"), lookup=lambda _: None, lookup_by_key=False)
 declare("refuses_too_much", put("payment"), drop("payment"), refused=["ConnectionError"])
 declare("double_refund", put("payment"), refund_by_credit)
+declare("single_refund", put("payment"), refund_by_credit, undo_idempotent=False)
 declare("unsafe_if_unsure", put("payment"), refund_by_credit, refused=(), undo_if_unsure=True)
 declare("label", lambda table: put(f"label paid={'payment' in table}")(table), drop("label"))
 declare("greedy_undo", put("payment"), drop("payment", "stock"))
-declare("slow_lookup", put("payment"), drop("payment"), lookup=fail_slowly, undo_timeout=timedelta(seconds=6))
+declare(
+    "slow_lookup",
+    put("payment"),
+    drop("payment"),
+    lookup=fail_slowly,
+    lookup_by_key=True,
+    undo_timeout=timedelta(seconds=6),
+)
 define("untracked", put("payment"))
 define("mail", put("mail"))
 define("keyed", append("payment", idempotency_key))

@@ -38,25 +38,30 @@ async def clear_withdrawals(owner: str) -> None:
     BOOKS[owner] = {entry: what for entry, what in BOOKS[owner].items() if what != "withdraw_money"}
 
 
-def declare(name: str, **options: Any) -> Any:
-    """Return an activity that posts its own name. Its provider has keys if it is `idempotent`."""
+def declare(name: str, has_keys: bool = True, **options: Any) -> Any:
+    """Return an activity that posts its own name. It sends a key if it is `idempotent`, unless there are none."""
 
     @activity.defn(name=name)
     async def step(owner: str) -> str:
-        return post(owner, name, idempotency_key() if options.get("idempotent") else "")
+        return post(owner, name, idempotency_key() if has_keys and options.get("idempotent") else "")
 
     if options:
         undoable(step, **options)
     return step
 
 
-REVERSIBLE: dict[str, Any] = {"undo": remove_entry, "rejected": [DeclinedError]}
+REVERSIBLE: dict[str, Any] = {
+    "undo": remove_entry,
+    "creates": True,
+    "undoes_remainder": True,
+    "rejected": [DeclinedError],
+}
 IRREVERSIBLE: dict[str, Any] = {"undo": None, "risk": Risk.HIGH, "rejected": [DeclinedError]}
 STEPS = {
     name: declare(name, **options)
     for name, options in {
         "withdraw_money": REVERSIBLE | {"idempotent": True},
-        "withdraw_blindly": REVERSIBLE,
+        "withdraw_blindly": REVERSIBLE | {"idempotent": True, "has_keys": False},
         "deposit_money": REVERSIBLE | {"idempotent": False},
         "deposit_hastily": IRREVERSIBLE | {"rejected": ["ConnectionError"]},
         "send_receipt": {},

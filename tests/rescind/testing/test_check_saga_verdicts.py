@@ -111,6 +111,16 @@ async def test_business_failure_that_alerts_is_not_ok(check):
     assert "lookup=" in rows["s_declines", Fault.LOST]
 
 
+@pytest.mark.parametrize(
+    ("step", "is_right", "fix"),
+    [("single_refund", True, "`undo_idempotent=True`"), ("double_refund", False, "`undo_idempotent=False`")],
+)
+async def test_lost_response_of_a_keyless_undo_names_the_keyword(check, step, is_right, fix):
+    report = await check(f"[{step} parcel]", faults=[Fault.LOST_ONCE])
+    [point] = [point for point in report.points if point.step == f"undo of s_{step}"]
+    assert (point.is_right, fix in point.advice) == (is_right, True), str(report)
+
+
 async def test_lookup_that_fails_slowly(check):
     """The step is escalated instead of being looked up forever."""
     report = await check("[slow_lookup]", faults=[Fault.LOST])

@@ -168,7 +168,7 @@ def pinned(folder: str) -> str | None:
             {"undo_if_unsure": True, "idempotent": False},
             "The outcome was unknown, so the step was undone as a precaution.",
         ),
-        ({"lookup": pinned}, "The lookup found the effect, and it was undone."),
+        ({"lookup": pinned, "lookup_by_key": False}, "The lookup found the effect, and it was undone."),
     ],
     ids=["nothing more", "an undo that does no harm", "never called twice", "a lookup"],
 )
@@ -185,7 +185,10 @@ async def test_existing_activity_passes_checks_with_observed_grade(
         Path(folder, "pinned").unlink(missing_ok=True)
 
     do = activity.defn(name=f"pin_{uuid.uuid4().hex}")(pin)
-    tool = undoable(do, undo=activity.defn(take_down), **options)
+    claims = {"idempotent": True} | (
+        {} if "lookup" in options else {"creates": True, "undo_idempotent": True}
+    )
+    tool = undoable(do, undo=activity.defn(take_down), **claims | options)
     request = tool.request_type.model_validate({"folder": str(tmp_path)})
     certificate = await check_tool(tool, request, OnlySeen(tmp_path), ledger=test_ledger)
     if "lookup" in options:

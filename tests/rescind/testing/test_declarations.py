@@ -50,13 +50,24 @@ async def find_failures(club: Club, ledger: str, **options: Any) -> dict[Law, st
         (Club(), {}),
         (Club(on_repeat="decline"), {}),
         (Club(honours_keys=False), {"idempotent": False}),
+        (Club(honours_keys=False), NO_LOOKUP | {"idempotent": False, "undo_idempotent": False}),
         (sharing(searches_by="member"), ID_BY_MEMBER),
         (sharing(), NO_LOOKUP | {"effect_id": lambda _, key: key}),
         (Club(lag=0.3), {"max_provider_delay": timedelta(minutes=5), "idempotent": False}),
         (Club(undo_lag=0.2), {}),
         (InterruptibleClub(), {}),
     ],
-    ids=["keys", "declined", "no keys", "shared", "shared with an ID", "lag", "slow undo", "partial call"],
+    ids=[
+        "keys",
+        "declined",
+        "no keys",
+        "no repeats",
+        "shared",
+        "shared with an ID",
+        "lag",
+        "slow undo",
+        "partial call",
+    ],
 )
 async def test_tool_with_true_declaration_passes(
     club: Club, options: dict[str, Any], test_ledger: str
@@ -68,7 +79,7 @@ async def test_tool_with_true_declaration_passes(
     ("club", "options", "law", "statement"),
     [
         (Club(honours_keys=False), {}, Law.ONE_EFFECT, "`idempotent=True` is false"),
-        (Club(removes_by="member"), NO_LOOKUP, Law.EXISTING_EFFECT, "A lookup is missing"),
+        (Club(removes_by="member"), NO_LOOKUP, Law.EXISTING_EFFECT, "`creates=True` is false"),
         (Club(on_repeat="decline", removes_by="member"), UNSURE, Law.LOST_REQUEST, "`undo_if_unsure=True`"),
         (
             Club(searches_by="member"),
@@ -298,7 +309,7 @@ SAGAS: dict[str, tuple[Club, dict[str, Any], tuple[Fault, RunVerdict, str] | Non
     "declined": (Club(on_repeat="decline"), {}, None),
     "shared": (sharing(searches_by="member"), {}, None),
     "lag": (Club(lag=LAG), {"max_provider_delay": ENOUGH, "idempotent": False}, None),
-    "no lookup": (Club(removes_by="member"), NO_LOOKUP, (REPEATED, LOST_WORK, "A lookup is missing")),
+    "no lookup": (Club(removes_by="member"), NO_LOOKUP, (REPEATED, LOST_WORK, "`creates=True` is false")),
     "unsure": (
         Club(on_repeat="decline", removes_by="member"),
         UNSURE,
