@@ -19,7 +19,6 @@ from temporalio.exceptions import ApplicationError
 from temporalio.testing import ActivityEnvironment
 
 from rescind import Call, Receipt, Repeat, Risk, ToolRefused
-from rescind._core.adapters._undoable import iter_declaration_warnings
 from rescind._core.own_undo._matching import find_reversed_tools
 from rescind._core.plugin._payload_converter import MixedPayloadConverter
 from rescind.agents import undoable_tool
@@ -66,6 +65,10 @@ def cancel(booking: str, *, day: date, fee: int = Field(default=0)) -> None:
 
 def wrap(function: Any, **options: Any) -> Any:
     options = {"undo": cancel, "undo_args": lambda args, result: [result, args.day]} | options
+    if options["undo"]:
+        options = {"creates": True, "undo_idempotent": True} | options
+    if "lookup" in options:
+        options = {"lookup_by_key": False} | options
     return undoable_tool(function, name=f"function.test_{uuid.uuid4().hex}", **options)
 
 
@@ -229,20 +232,10 @@ async def test_refused_names_the_type_of_an_application_error() -> None:
         await run(wrap(pay, refused=["Busy"]), day="2027-01-10")
 
 
-@pytest.mark.parametrize(
-    ("listed", "by_key", "raised"),
-    [(ToolException, True, Unproven), ("Exception", True, Unproven), (ToolException, False, Refused)],
-)
-async def test_lookup_by_key_decides_about_a_timeout_behind_a_catch_all(
-    listed: Any, by_key: bool, raised: type[Exception]
-) -> None:
-    wrapped = wrap(book, refused=[listed], lookup=lambda day: None, lookup_by_key=by_key)
-    with pytest.raises(raised):
-        await run(wrapped, guest={"name": "timeout"}, day="2027-01-10")
-    with pytest.raises(Refused):
-        await run(wrapped, guest={"name": "retry"}, day="2027-01-10")
-    [warning] = iter_declaration_warnings(wrapped)
-    assert "classify_error=http.proves" in warning
+@pytest.mark.parametrize("listed", [ToolException, ModelRetry, "Exception"])
+def test_catch_all_is_refused(listed: Any) -> None:
+    with pytest.raises(ToolRefused, match=r"classify_error=http\.proves"):
+        wrap(book, refused=[listed])
 
 
 @pytest.mark.parametrize("form", FORMS)

@@ -120,33 +120,18 @@ async def delete_ticket(db: Any, ticket: Debited) -> None:
 
 
 STEPS = {
-    "upsert": undoable_transaction(get_client, ensure_ticket, undo=delete_ticket, detect_conflicts=False),
     "async": undoable_transaction(get_client, debit_async, undo=credit_async, detect_conflicts=False),
     "sync": undoable_transaction(get_client, debit_sync, undo=credit_sync, detect_conflicts=False),
-    "setter": undoable_transaction(get_client, set_balance, undo=restore_balance, detect_conflicts=False),
+    "setter": undoable_transaction(
+        get_client, set_balance, undo=restore_balance, acts_on=("balances",), lock=True
+    ),
     "named upsert": undoable_transaction(
         get_client,
         ensure_ticket,
         undo=delete_ticket,
         activity_name="ensure_named",
         acts_on=("tickets/{cents}",),
-        detect_conflicts=False,
-    ),
-    "named debit": undoable_transaction(
-        get_client,
-        debit_async,
-        undo=credit_async,
-        activity_name="debit_named",
-        acts_on=("named/{cents}",),
-        detect_conflicts=False,
-    ),
-    "named setter": undoable_transaction(
-        get_client,
-        set_balance,
-        undo=restore_balance,
-        activity_name="set_named",
-        acts_on=("balances",),
-        detect_conflicts=False,
+        creates=True,  # a mistake, which its `acts_on` reveals
     ),
     "locked": undoable_transaction(
         get_client,

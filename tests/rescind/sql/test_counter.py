@@ -1,4 +1,4 @@
-"""A counter with `acts_on` conflicts like an upsert, and the change that its alert names ends that."""
+"""A counter that claims `creates=True` conflicts like an upsert, and the change that its alert names ends that."""
 
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
@@ -82,7 +82,7 @@ async def test_advised_declaration_undoes_the_stuck_step_and_later_ones(
         return [each for each in channel.alerts if "add_to_cart" in each.text]
 
     site.sql("create table cart as select 7 as id, 'tea' as item, 0 as n; grant all on cart to public")
-    async with deploy():
+    async with deploy(creates=True):
         assert [await order(is_declined=False), await order(is_declined=True)] == [None, "UndoIncomplete"]
         await eventually(list_alerts)
         alert = list_alerts()[0]

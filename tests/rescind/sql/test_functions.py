@@ -13,11 +13,10 @@ from temporalio.exceptions import ApplicationError
 from temporalio.testing import ActivityEnvironment
 
 from rescind import Grade, Outcome, Restoration, ToolRefused
-from rescind._core.adapters._undoable import iter_declaration_warnings
 from rescind.evidence import Conflict, Refused
 from rescind.sql import marker_table_ddl, undoable_transaction
 from rescind.sql._transaction import resolve
-from tests.rescind.sql.bank import BANK, STEPS, Debit, credit_async, credit_sync, debit_sync, execute
+from tests.rescind.sql.bank import BANK, Debit, credit_async, credit_sync, debit_sync, execute
 from tests.rescind.sql.conftest import Site, every_client
 
 
@@ -78,26 +77,14 @@ async def test_undo_without_an_applied_step_changes_nothing(site: Site, cents: i
 
 
 @pytest.mark.release
-@pytest.mark.parametrize(
-    ("step", "other_cents", "is_verified"),
-    [("upsert", 30, False), ("named debit", 30, False), ("named setter", 31, False), ("async", 30, True)],
-)
-async def test_undo_that_may_remove_the_work_of_another_saga_runs_but_is_unverified(
-    site: Site, step: str, other_cents: int, is_verified: bool
+async def test_undo_of_an_independent_call_is_verified_although_another_saga_made_an_equal_one(
+    site: Site,
 ) -> None:
-    alone = await site.run(step=step)
-    first = await site.start_applied(step=step)
+    first = await site.start_applied()
     site.sql("update accounts set cents = 100")  # so that both debits return the same balance
-    await site.run(step=step, cents=other_cents, ending="commit")
+    await site.run(ending="commit")
     await first.signal(Debit.release)
-    reports = alone.report, (await first.result()).report
-    assert [report.outcome for report in reports] == [Outcome.UNDONE] * 2
-    assert [report.is_fully_undone for report in reports] == [True, is_verified]
-
-
-async def test_undo_is_unverified_if_an_earlier_saga_made_an_equal_call(site: Site) -> None:
-    await site.run(step="upsert", cents=1, ending="commit")
-    assert (await site.run(step="upsert", cents=1)).report.grades == [Grade.UNVERIFIED]
+    assert (await first.result()).report.is_fully_undone
 
 
 async def test_undo_by_id_spares_a_named_row_that_another_saga_got_too(site: Site) -> None:
@@ -108,9 +95,10 @@ async def test_undo_by_id_spares_a_named_row_that_another_saga_got_too(site: Sit
     assert site.sql("select id from tickets") == [(7,)]
 
 
-def test_only_a_step_without_a_statement_about_sharing_gets_a_warning() -> None:
-    warned = {name for name, step in STEPS.items() if list(iter_declaration_warnings(step.tool))}
-    assert warned == {"upsert", "setter"}
+@pytest.mark.parametrize("options", [{}, {"acts_on": ("accounts/{cents}",)}])
+def test_step_without_a_statement_about_sharing_is_refused(options) -> None:
+    with pytest.raises(ToolRefused, match="detect_conflicts=False"):
+        undoable_transaction(Session, debit_sync, undo=credit_sync, activity_name="unstated", **options)
 
 
 def test_ddl_is_one_statement(site: Site) -> None:
@@ -315,5 +303,6 @@ def test_step_takes_effect_once_outside_a_saga_and_its_undo_never(site: Site) ->
     ],
 )
 def test_invalid_declaration_is_rejected(changes) -> None:
+    valid = {"database": Session, "do": debit_sync, "undo": credit_sync, "detect_conflicts": False}
     with pytest.raises(ToolRefused):
-        undoable_transaction(**{"database": Session, "do": debit_sync, "undo": credit_sync} | changes)
+        undoable_transaction(**valid | changes)
