@@ -22,6 +22,7 @@ from tests.rescind.adapters.steps.accounts import Accounts
 from tests.rescind.adapters.steps.conftest import isolated_declarations  # noqa: F401  (an autouse fixture)
 
 REQUEST = {"account": "ada", "cents": 700}
+STATED = {"idempotent": True, "undo_idempotent": True, "creates": True}
 BY_RESULT = {"undo_args": lambda _, payment: [payment.upper()]}
 
 
@@ -77,7 +78,7 @@ def matches(call: CompensationCall, request: Any = REQUEST, queue: Any = "bank",
 def test_call_matches_only_with_the_arguments_of_the_undo(
     options: Any, exact: Any, further: Any, others: Any
 ) -> None:
-    undoable(Accounts.charge, **options)
+    undoable(Accounts.charge, **STATED, **options)
     calls, undo = [make_call(*arguments) for arguments in exact + further + others], build_undo()
     assert [call.arguments for call in calls if undo.matches(call, "bank")] == exact
     assert [
@@ -128,14 +129,7 @@ def pass_both(args: Any, paid: Any) -> list[Any]:
 def test_call_names_another_effect_only_if_it_replaces_the_id(
     undo_args: Any, result: Any, overlaps: Any
 ) -> None:
-    undoable(
-        Accounts.charge,
-        undo="refund",
-        undo_args=undo_args,
-        idempotent=True,
-        undo_idempotent=True,
-        creates=True,
-    )
+    undoable(Accounts.charge, undo="refund", undo_args=undo_args, **STATED)
     check_overlaps(build_undo(result=result), *overlaps)
 
 
@@ -161,7 +155,7 @@ BY_ACCOUNT = {"acts_on": ["accounts/{account}"]}
 def test_declaration_decides_which_effect_a_call_names(
     options: Any, result: Any, unrelated: Any, related: Any
 ) -> None:
-    undoable(Accounts.charge, undo_args=pass_both, **{"undo": Accounts.refund} | options)
+    undoable(Accounts.charge, undo_args=pass_both, **STATED, **{"undo": Accounts.refund} | options)
     check_overlaps(build_undo(result=result), unrelated, [], related)
 
 
@@ -171,9 +165,7 @@ def test_call_is_not_ruled_out_by_the_id_of_a_missing_result() -> None:
         undo="refund",
         undo_args=pass_result,
         effect_id=lambda _, paid: f"pay/{paid}",
-        idempotent=True,
-        undo_idempotent=True,
-        creates=True,
+        **STATED,
     )
     (declaration,) = find_compensated_tools(None, "refund").values()
     assert StepUndo(declaration, REQUEST, None).compare(make_call("p1", 100)) is Overlap.POSSIBLE
@@ -192,7 +184,7 @@ def test_step_without_a_readable_request_or_a_needed_result_matches_no_call() ->
 
 
 def test_worker_matches_a_named_undo_by_its_registered_parameters() -> None:
-    undoable(Accounts.charge, undo="refund", idempotent=True, undo_idempotent=True, creates=True)
+    undoable(Accounts.charge, undo="refund", **STATED)
     (tool,) = build_undoable_tools(Accounts().activities)
     assert matches(make_call("ada", 700, "rollback"), registered=tool)
     assert matches(make_call("ada", 700), registered=tool)
@@ -201,7 +193,7 @@ def test_worker_matches_a_named_undo_by_its_registered_parameters() -> None:
 
 @pytest.mark.parametrize(("options", "exact"), [({}, ["ada", 700]), (BY_RESULT, ["PAY-1"])])
 def test_remote_call_matches_only_with_the_target_and_arguments_of_the_undo(options: Any, exact: Any) -> None:
-    undoable_remote("charge", undo="refund", idempotent=True, parameters=["account", "cents"], **options)
+    undoable_remote("charge", undo="refund", parameters=["account", "cents"], **STATED, **options)
     calls = [
         make_call(*exact),
         make_call(*exact, target="other"),
@@ -215,9 +207,7 @@ def test_remote_call_matches_only_with_the_target_and_arguments_of_the_undo(opti
 
 def test_activity_and_nexus_operation_of_one_name_compensate_different_tools() -> None:
     Accounts().declare()
-    undoable_remote(
-        "charge", undo="refund", idempotent=True, service="Bank", undo_idempotent=True, creates=True
-    )
+    undoable_remote("charge", undo="refund", service="Bank", **STATED)
     calls = [(None, "refund"), ("Bank", "refund"), ("Shop", "refund"), (None, "charge")]
     found = [list(find_compensated_tools(*call)) for call in calls]
     assert found == [["activity.charge"], ["remote.bank.charge"], [], []]
@@ -225,7 +215,7 @@ def test_activity_and_nexus_operation_of_one_name_compensate_different_tools() -
 
 @pytest.mark.parametrize(("undo", "named"), [(Accounts.refund, REQUEST), ("refund", {})])
 def test_arguments_are_named_only_by_a_declared_signature(undo: Any, named: Any) -> None:
-    undoable(Accounts.charge, undo=undo, idempotent=True, undo_idempotent=True, creates=True)
+    undoable(Accounts.charge, undo=undo, **STATED)
     (declaration,) = find_compensated_tools(None, "refund").values()
     assert name_arguments(make_call("ada", 700), declaration) == named
 

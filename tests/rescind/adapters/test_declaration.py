@@ -16,6 +16,8 @@ from rescind.evidence import NOTHING, REFUSED, Conflict, Refused, Unproven
 from tests.rescind.adapters.steps.bank import Bank
 from tests.rescind.adapters.steps.conftest import isolated_declarations  # noqa: F401  (an autouse fixture)
 
+STATED = {"idempotent": True, "undo_idempotent": True, "creates": True}
+
 
 async def do_and_undo(tool: Any, between: Any = lambda: None, attempt: int = 1, **request: Any) -> Any:
     """Return the grade of the undo, or the type of the error that the call or the undo raised."""
@@ -100,7 +102,7 @@ async def test_call_and_undo_are_judged_by_their_results_and_the_state(
     options = {
         name: read if name == "state" else lambda text: text.startswith("error") for name in checks.split()
     }
-    tool = undoable(write, undo=erase, acts_on=["notes"], **options)
+    tool = undoable(write, undo=erase, acts_on=["notes"], **STATED, **options)
     assert (await do_and_undo(tool, lambda: phases.append("wait"), attempt), phases.count("undo")) == expected
 
 
@@ -110,15 +112,7 @@ def test_most_specific_listed_error_type_decides_and_other_errors_prove_nothing(
 
     invalid = define("Invalid")
     busy = define("Busy", invalid)
-    tool = undoable(
-        Bank.charge,
-        undo=lambda: None,
-        rejected=[invalid, "Declined"],
-        refused=[busy],
-        idempotent=True,
-        undo_idempotent=True,
-        creates=True,
-    )
+    tool = undoable(Bank.charge, undo=lambda: None, rejected=[invalid, "Declined"], refused=[busy], **STATED)
     cases = [
         (invalid(), REFUSED),
         (define("Subclass", invalid)(), REFUSED),
@@ -135,28 +129,24 @@ def test_most_specific_listed_error_type_decides_and_other_errors_prove_nothing(
     assert [(error, tool.proves(error)) for error, _ in cases] == cases
 
 
-LOOKUP = {"lookup": lambda: None}
+LOOKUP = {"lookup": lambda: None, "lookup_by_key": False}
 
 
 @pytest.mark.parametrize(
-    ("options", "has_own_heartbeats", "repeat", "may_duplicate"),
+    ("options", "repeat", "may_duplicate"),
     [
-        ({}, False, Repeat.DEDUPLICATED, True),
-        ({"idempotent": True}, False, Repeat.DEDUPLICATED, False),
-        ({"idempotent": False}, False, Repeat.NEVER, False),
-        (LOOKUP, False, Repeat.LOOKED_UP, False),
-        (LOOKUP, True, Repeat.DEDUPLICATED, True),
-        (LOOKUP | {"max_provider_delay": timedelta(seconds=1)}, True, Repeat.LOOKED_UP, False),
-        (LOOKUP | {"idempotent": False}, True, Repeat.LOOKED_UP, False),
-        (LOOKUP | {"idempotent": True}, False, Repeat.DEDUPLICATED, False),
-        (LOOKUP | {"retry_in_flight": True}, False, Repeat.DEDUPLICATED, True),
+        ({"idempotent": True}, Repeat.DEDUPLICATED, False),
+        ({"idempotent": False}, Repeat.NEVER, False),
+        (LOOKUP | {"idempotent": False}, Repeat.LOOKED_UP, False),
+        (LOOKUP | {"idempotent": True}, Repeat.DEDUPLICATED, False),
+        (LOOKUP | {"idempotent": False, "retry_in_flight": True}, Repeat.DEDUPLICATED, True),
     ],
 )
 def test_immediate_retry_may_duplicate_unless_declared_idempotent(
-    options: Any, has_own_heartbeats: bool, repeat: Repeat, may_duplicate: bool
+    options: Any, repeat: Repeat, may_duplicate: bool
 ) -> None:
-    tool = undoable(Bank.charge, undo=lambda: None, **options)
-    chosen = choose_repeat(tool, has_own_heartbeats=has_own_heartbeats)
+    tool = undoable(Bank.charge, undo=lambda: None, **STATED | options)
+    chosen = choose_repeat(tool)
     assert (chosen, can_duplicate(tool, chosen)) == (repeat, may_duplicate)
 
 
@@ -165,7 +155,7 @@ def test_declared_effect_id_and_system_receive_the_arguments_and_the_result() ->
         "effect_id": lambda args, payment: f"{args.customer}/{payment}",
         "system": lambda args: args[0],
     }
-    tool = undoable(Bank.charge, undo=lambda: None, **options)
+    tool = undoable(Bank.charge, undo=lambda: None, **STATED, **options)
     request = tool.request_type(customer="ada")
     assert (tool.effect_id(request, tool.result_type(value="pay-1")), tool.system(request)) == (
         "ada/pay-1",

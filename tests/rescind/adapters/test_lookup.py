@@ -1,12 +1,13 @@
 """What the value of an application's lookup proves, before the call and after it."""
 
 import functools
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
 from temporalio import activity
 
-from rescind import Absent, Applied, Call, Unknown, idempotency_key, undoable, undoable_remote
+from rescind import Absent, Applied, Call, ToolRefused, Unknown, idempotency_key, undoable, undoable_remote
 from rescind._core.adapters._declaration import get_adapter
 from rescind._core.adapters._lookup import (
     Baseline,
@@ -20,8 +21,10 @@ from tests.rescind.adapters.steps.bank import Bank
 from tests.rescind.adapters.steps.conftest import isolated_declarations  # noqa: F401  (an autouse fixture)
 
 
-def declare(lookup: Any, **options: Any) -> tuple[Any, Call[Any]]:
-    tool = undoable(Bank.charge, undo=lambda: None, lookup=lookup, **options)
+def declare(lookup: Any, *, lookup_by_key: bool = False) -> tuple[Any, Call[Any]]:
+    tool = undoable(
+        Bank.charge, undo=lambda: None, lookup=lookup, idempotent=False, lookup_by_key=lookup_by_key
+    )
     return tool, Call[tool.request_type](
         request=tool.request_type(customer="ada"), key="rsc-1", undo_key="rsc-2"
     )
@@ -92,12 +95,11 @@ def test_definite_failure_contradicts_only_a_baseline_that_was_read(before: Any,
     assert parse_baseline(contradict_baseline(stored)).lookup == after
 
 
-@pytest.mark.parametrize("by_key", [None, True, False])
+@pytest.mark.parametrize("by_key", [True, False])
 @pytest.mark.parametrize("reads_key", [True, False])
-async def test_lookup_is_keyed_as_declared_or_else_if_it_reads_the_key(by_key: Any, reads_key: bool) -> None:
-    tool, call = declare(Bank().find_by_key if reads_key else Bank().find_latest, lookup_by_key=by_key)
-    lookup, expected = get_adapter(tool).lookup, reads_key if by_key is None else by_key
-    assert (lookup.is_keyed, (await lookup.to_observer()(call)).is_keyed) == (expected, expected)
+def test_lookup_is_keyed_as_declared_whether_or_not_it_reads_the_key(by_key: bool, reads_key: bool) -> None:
+    tool, _ = declare(Bank().find_by_key if reads_key else Bank().find_latest, lookup_by_key=by_key)
+    assert get_adapter(tool).lookup.is_keyed is by_key
 
 
 def test_lookup_receives_the_arguments_and_the_key_of_the_call() -> None:
@@ -120,10 +122,9 @@ def supply_session(function: Any) -> Any:
     return functools.wraps(function)(lambda *args: function("session", *args))
 
 
-@pytest.mark.filterwarnings("error")
 @pytest.mark.parametrize("option", ["lookup", "state"])
 @pytest.mark.parametrize(
-    ("function", "is_warned"),
+    ("function", "is_refused"),
     [
         (lambda order: None, True),
         (lambda order, customer: None, True),
@@ -131,17 +132,15 @@ def supply_session(function: Any) -> Any:
         (lambda: None, False),
         (lambda customer: None, False),
         (lambda customer, order: None, False),
-        (lambda who, what: None, False),
+        (lambda who, what: None, True),
+        (lambda order, customer, /: None, False),
+        (lambda _who, order: None, False),
         (lambda *args: None, False),
         (functools.partial(lambda session, customer: None, "session"), False),
         (supply_session(lambda session, customer, order=None: None), False),
     ],
 )
-def test_parameter_that_is_named_like_another_argument_is_logged_once(option, function, is_warned, caplog):
-    tool = undoable(
-        Payments.charge, undo=lambda: None, idempotent=True, acts_on=("orders/{order}",), **{option: function}
-    )
-    get_adapter(tool).declared.build_tool({"charge_for_order": Payments.charge})  # as a worker does
-    assert ["'order' gets 'customer'" in record.getMessage() for record in caplog.records] == [
-        True
-    ] * is_warned
+def test_parameter_that_would_receive_another_argument_is_refused(option, function, is_refused):
+    options = {option: function} | ({"lookup_by_key": False} if option == "lookup" else {})
+    with pytest.raises(ToolRefused, match="gets 'customer'") if is_refused else nullcontext():
+        undoable(Payments.charge, undo=lambda: None, idempotent=True, acts_on=("orders/{order}",), **options)

@@ -71,11 +71,12 @@ class OtherPayments(Payments):
 
 METHODS = {name: method for name, method in vars(Payments).items() if name[0] != "_"}
 del METHODS["note"], METHODS["charge"], METHODS["state"]
+STATED = {"idempotent": True, "undo_idempotent": True, "creates": True}
 
 
 @pytest.mark.parametrize("kind", [Payments, OtherPayments])
 async def test_every_function_runs_on_the_registered_instance(kind: type[Payments]) -> None:
-    undoable(Payments.charge, idempotent=True, version=2, rejected=[KeyError], **METHODS)
+    undoable(Payments.charge, idempotent=True, lookup_by_key=False, version=2, rejected=[KeyError], **METHODS)
     payments, run = kind(), ActivityEnvironment().run
     tool, _ = (build_undoable_tools([instance.charge])[0] for instance in (payments, kind()))
     call = Call[tool.request_type](request={"order": "o-1"}, key="key", undo_key="undo-key")
@@ -112,7 +113,9 @@ async def reserve(order: str) -> str:
 
 @pytest.mark.parametrize("option", METHODS)
 def test_method_needs_an_instance_among_the_workers_activities(option: str) -> None:
-    undoable(reserve, version=2, **{"undo": lambda: None, option: METHODS[option]})
+    undoable(
+        reserve, version=2, lookup_by_key=False, **STATED, **{"undo": lambda: None, option: METHODS[option]}
+    )
     assert build_undoable_tools([reserve, Payments().charge])
     with pytest.raises(ToolRefused, match=f"Payments.{option}"):
         build_undoable_tools([reserve])
@@ -120,25 +123,11 @@ def test_method_needs_an_instance_among_the_workers_activities(option: str) -> N
 
 def test_remote_declaration_rejects_a_method_without_an_instance() -> None:
     with pytest.raises(ToolRefused, match="instance"):
-        undoable_remote(
-            "Charge",
-            undo="Refund",
-            undo_args=Payments.undo_args,
-            idempotent=True,
-            undo_idempotent=True,
-            creates=True,
-        )
+        undoable_remote("Charge", undo="Refund", undo_args=Payments.undo_args, **STATED)
 
 
 def test_only_a_worker_matches_an_own_call_if_undo_args_uses_its_instance() -> None:
-    undoable(
-        Payments.charge,
-        undo=Payments.undo,
-        undo_args=Payments.undo_args,
-        idempotent=True,
-        undo_idempotent=True,
-        creates=True,
-    )
+    undoable(Payments.charge, undo=Payments.undo, undo_args=Payments.undo_args, **STATED)
     step = UNDOABLE_ACTIVITIES["charge"], {"order": "o-1"}, {"value": "pay-1"}
     call = CompensationCall(name="undo", service=None, target="queue", arguments=["pay-1"])
     assert StepUndo(*step, *build_undoable_tools([Payments().charge])).matches(call, "queue")

@@ -16,6 +16,7 @@ from rescind._core.own_undo._matching import CompensationCall, StepUndo
 from tests.rescind.adapters.steps.conftest import isolated_declarations  # noqa: F401  (an autouse fixture)
 
 REQUEST = {"order": "o-1", "cents": 42}
+STATED = {"idempotent": True, "undo_idempotent": True, "creates": True}
 
 PaymentId = NewType("PaymentId", str)
 
@@ -54,10 +55,7 @@ def derive(tool: Any, result: Any = "pay-1") -> Any:
     ],
 )
 def test_one_required_parameter_without_an_argument_receives_the_result(undo: Any, expected: Any) -> None:
-    assert (
-        derive(undoable(define_charge(), undo=undo, idempotent=True, undo_idempotent=True, creates=True))
-        == expected
-    )
+    assert derive(undoable(define_charge(), undo=undo, **STATED)) == expected
 
 
 @pytest.mark.parametrize(
@@ -86,10 +84,10 @@ def test_parameter_must_be_able_to_hold_the_result(
 
     refund.__annotations__["payment"] = kind
     if is_accepted:
-        assert derive(undoable(define_charge(returns), undo=refund, **options), None) == [None]
+        assert derive(undoable(define_charge(returns), undo=refund, **STATED, **options), None) == [None]
     else:
         with pytest.raises(ToolRefused, match="'payment'"):
-            undoable(define_charge(returns), undo=refund, **options)
+            undoable(define_charge(returns), undo=refund, **STATED, **options)
 
 
 def refund_cents(cents: str) -> None: ...
@@ -98,7 +96,7 @@ def refund_cents(cents: str) -> None: ...
 @pytest.mark.parametrize("undo", [refund_cents, lambda payment, amount: None, lambda *payments: None])
 def test_mistyped_or_ambiguous_parameter_does_not_receive_the_result(undo: Any) -> None:
     with pytest.raises(ToolRefused, match="undo_args"):
-        undoable(define_charge(), undo=undo, idempotent=True, undo_idempotent=True, creates=True)
+        undoable(define_charge(), undo=undo, **STATED)
 
 
 @pytest.mark.parametrize(
@@ -116,14 +114,7 @@ def test_mistyped_or_ambiguous_parameter_does_not_receive_the_result(undo: Any) 
 def test_only_a_collection_from_undo_args_is_unpacked(undo_args: Any, result: Any, expected: Any) -> None:
     assert (
         derive(
-            undoable(
-                define_charge(Any),
-                undo=lambda *_: None,
-                undo_args=undo_args,
-                idempotent=True,
-                undo_idempotent=True,
-                creates=True,
-            ),
+            undoable(define_charge(Any), undo=lambda *_: None, undo_args=undo_args, **STATED),
             result,
         )
         == expected
@@ -154,14 +145,7 @@ def test_collection_is_one_argument_if_the_undo_is_annotated_with_it(
     refund.__annotations__["payment"] = kind
     assert (
         derive(
-            undoable(
-                define_charge(Any),
-                undo=refund,
-                undo_args=undo_args,
-                idempotent=True,
-                undo_idempotent=True,
-                creates=True,
-            ),
+            undoable(define_charge(Any), undo=refund, undo_args=undo_args, **STATED),
             ["a"],
         )
         == expected
@@ -169,26 +153,26 @@ def test_collection_is_one_argument_if_the_undo_is_annotated_with_it(
 
 
 @pytest.mark.parametrize(
-    ("undo", "expected", "is_ambiguous"),
+    ("undo", "expected"),
     [
-        (lambda payment: None, ["pay-1"], False),
-        (lambda order, cents: None, ["o-1", 42], False),
-        (lambda name, amount: None, ["o-1", 42], False),
-        (lambda order, amount: None, ["o-1", 42], True),
+        (lambda payment: None, ["pay-1"]),
+        (lambda order, cents: None, ["o-1", 42]),
+        (lambda name, amount: None, ["o-1", 42]),
     ],
 )
 def test_remote_undo_receives_the_result_only_if_it_cannot_take_the_arguments(
-    undo: Any, expected: Any, is_ambiguous: bool, caplog: pytest.LogCaptureFixture
+    undo: Any, expected: Any
 ) -> None:
-    undoable_remote(
-        define_charge(),
-        undo=activity.defn(name="refund")(undo),
-        idempotent=True,
-        undo_idempotent=True,
-        creates=True,
-    )
+    undoable_remote(define_charge(), undo=activity.defn(name="refund")(undo), **STATED)
     assert REMOTE_DECLARATIONS["remote.charge"].derive_undo_arguments(REQUEST, "pay-1") == expected
-    assert bool(caplog.records) == is_ambiguous
+
+
+def test_remote_undo_that_could_take_the_arguments_or_the_result_needs_undo_args() -> None:
+    charge, refund = define_charge(), activity.defn(name="refund")(lambda order, amount: None)
+    with pytest.raises(ToolRefused, match=r"undo_args=lambda args, result: \[args.order, args.cents\]"):
+        undoable_remote(charge, undo=refund, **STATED)
+    undoable_remote(charge, undo=refund, undo_args=lambda args, _: [args.order, args.cents], **STATED)
+    assert REMOTE_DECLARATIONS["remote.charge"].derive_undo_arguments(REQUEST, "pay-1") == ["o-1", 42]
 
 
 def test_nexus_undo_receives_the_result_if_that_is_its_input_type() -> None:
@@ -197,27 +181,13 @@ def test_nexus_undo_receives_the_result_if_that_is_its_input_type() -> None:
         charge: nexusrpc.Operation[Payment, str]
         refund: nexusrpc.Operation[str, None]
 
-    undoable_remote(
-        Payments.charge,
-        undo=Payments.refund,
-        service=Payments,
-        idempotent=True,
-        undo_idempotent=True,
-        creates=True,
-    )
+    undoable_remote(Payments.charge, undo=Payments.refund, service=Payments, **STATED)
     declared = REMOTE_DECLARATIONS["remote.payments.charge"]
     assert declared.derive_undo_arguments({}, "pay-1") == ["pay-1"]
 
 
 def test_remote_undo_args_are_not_unpacked_from_a_string() -> None:
-    undoable_remote(
-        "Charge",
-        undo="Refund",
-        undo_args=lambda _, result: result,
-        idempotent=True,
-        undo_idempotent=True,
-        creates=True,
-    )
+    undoable_remote("Charge", undo="Refund", undo_args=lambda _, result: result, **STATED)
     assert REMOTE_DECLARATIONS["remote.charge"].derive_undo_arguments({}, "pay-1") == ["pay-1"]
 
 
@@ -233,13 +203,7 @@ def test_remote_undo_args_are_not_unpacked_from_a_string() -> None:
 )
 def test_declared_undo_decides_what_its_mock_receives(declared: Any, mock: Any, expected: Any) -> None:
     charge, define = define_charge(), activity.defn(name="refund")
-    undoable(
-        charge,
-        undo=define(declared) if declared else "refund",
-        idempotent=True,
-        undo_idempotent=True,
-        creates=True,
-    )
+    undoable(charge, undo=define(declared) if declared else "refund", **STATED)
     assert derive(*build_undoable_tools([charge, define(mock)])) == expected
 
 
@@ -249,11 +213,7 @@ def test_declared_undo_decides_what_its_mock_receives(declared: Any, mock: Any, 
 )
 def test_own_call_is_matched_by_the_result(arguments: Any, is_undo: bool, is_undo_with_more: bool) -> None:
     undoable(
-        define_charge(),
-        undo=activity.defn(name="refund")(lambda payment, reason="saga": None),
-        idempotent=True,
-        undo_idempotent=True,
-        creates=True,
+        define_charge(), undo=activity.defn(name="refund")(lambda payment, reason="saga": None), **STATED
     )
     undo = StepUndo(UNDOABLE_ACTIVITIES["charge"], REQUEST, {"value": "pay-1"})
     call = CompensationCall(name="refund", service=None, target="queue", arguments=arguments)

@@ -1,8 +1,8 @@
-"""An author sees what each parameter of a compensation receives, and is warned of one that looks misnamed."""
+"""An author sees what each parameter of a compensation receives, and one that looks misnamed is refused."""
 
 import inspect
 import json
-import logging
+from contextlib import nullcontext
 from typing import Any, NewType
 
 import pytest
@@ -10,7 +10,7 @@ import typer
 from pydantic import BaseModel
 from temporalio import activity
 
-from rescind import Risk, undoable, undoable_remote
+from rescind import Risk, ToolRefused, undoable, undoable_remote
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from rescind._core.adapters._undoable import build_undoable_tools
 from rescind.cli import tools_command
@@ -18,6 +18,8 @@ from rescind.sql import undoable_transaction
 from tests.rescind.adapters.steps.conftest import isolated_declarations  # noqa: F401  (an autouse fixture)
 from tests.rescind.toy_world import MAKE_THING
 from tests.support.commands import invoke
+
+STATED = {"idempotent": True, "undo_idempotent": True, "creates": True}
 
 OrderId = NewType("OrderId", str)
 
@@ -38,13 +40,6 @@ def define(name: str, returns: Any = None, /, **parameters: Any) -> Any:
     return activity.defn(function)
 
 
-def list_warned(caplog: pytest.LogCaptureFixture) -> list[tuple[str, str]]:
-    """Return the parameter and the unused argument of each warning."""
-    return [
-        (each.args["name"], each.args["unused"]) for each in caplog.records if each.levelno >= logging.WARNING
-    ]
-
-
 @pytest.mark.parametrize(
     ("argument", "parameter"),
     [
@@ -56,13 +51,10 @@ def list_warned(caplog: pytest.LogCaptureFixture) -> list[tuple[str, str]]:
         ("user", "username"),
     ],
 )
-def test_parameter_that_resembles_an_unused_argument_is_warned_of_once(
-    caplog: pytest.LogCaptureFixture, argument: str, parameter: str
-) -> None:
+def test_parameter_that_resembles_an_unused_argument_is_refused(argument: str, parameter: str) -> None:
     do, undo = define("debit", int, **{argument: int}), define("credit", **{parameter: int})
-    undoable(do, undo=undo, idempotent=True, undo_idempotent=True, creates=True)
-    build_undoable_tools([do, undo])
-    assert list_warned(caplog) == [(parameter, argument)]
+    with pytest.raises(ToolRefused, match=f"{parameter!r}.*{argument!r}"):
+        undoable(do, undo=undo, **STATED)
 
 
 @pytest.mark.parametrize(
@@ -79,24 +71,15 @@ def test_parameter_that_resembles_an_unused_argument_is_warned_of_once(
         ({"key": str}, str, {"id": str}),
     ],
 )
-def test_common_correct_pair_is_silent(
-    caplog: pytest.LogCaptureFixture, arguments: Any, returns: Any, parameters: Any
-) -> None:
-    undoable(
-        define("do", returns, **arguments),
-        undo=define("undo", **parameters),
-        idempotent=True,
-        undo_idempotent=True,
-        creates=True,
-    )
-    assert not caplog.records
+def test_common_correct_pair_is_accepted(arguments: Any, returns: Any, parameters: Any) -> None:
+    assert undoable(define("do", returns, **arguments), undo=define("undo", **parameters), **STATED)
 
 
 def declare_remote(**options: Any) -> None:
     undoable_remote(
         define("debit", int, account=int, cents=int),
         undo=define("credit", account_id=int),
-        idempotent=True,
+        **STATED,
         **options,
     )
 
@@ -110,40 +93,25 @@ def declare_transaction(**options: Any) -> None:
 
 
 def declare_by_name(**options: Any) -> None:
-    undoable(do := define("debit", int, account=int), undo="credit", **options)
+    undoable(do := define("debit", int, account=int), undo="credit", **STATED, **options)
     build_undoable_tools([do, define("credit", account_id=int)])
 
 
 @pytest.mark.parametrize("declare", [declare_remote, declare_transaction, declare_by_name])
 @pytest.mark.parametrize("is_stated", [False, True])
-def test_every_kind_of_step_is_warned_of_unless_it_has_undo_args(
-    caplog: pytest.LogCaptureFixture, declare: Any, *, is_stated: bool
-) -> None:
-    declare(**{"undo_args": lambda _, result: [result]} if is_stated else {})
-    assert list_warned(caplog) == ([] if is_stated else [("account_id", "account")])
+def test_every_kind_of_step_is_refused_unless_it_has_undo_args(declare: Any, *, is_stated: bool) -> None:
+    with nullcontext() if is_stated else pytest.raises(ToolRefused, match=r"'account_id'.*'account'"):
+        declare(**{"undo_args": lambda _, result: [result]} if is_stated else {})
 
 
 def test_tools_command_shows_each_binding() -> None:
     def refund(payment: str, reason: str = "rollback", amount: int = 0) -> None: ...
 
-    undoable_remote(
-        "reserve", undo="release", parameters=["sku"], idempotent=True, undo_idempotent=True, creates=True
-    )
+    undoable_remote("reserve", undo="release", parameters=["sku"], **STATED)
     tools = [
+        undoable(define("charge", str, order=str, amount=int), undo=refund, **STATED),
         undoable(
-            define("charge", str, order=str, amount=int),
-            undo=refund,
-            idempotent=True,
-            undo_idempotent=True,
-            creates=True,
-        ),
-        undoable(
-            define("hold", str),
-            undo=define("free", seat=str),
-            undo_args=lambda _, result: [result],
-            idempotent=True,
-            undo_idempotent=True,
-            creates=True,
+            define("hold", str), undo=define("free", seat=str), undo_args=lambda _, result: [result], **STATED
         ),
         undoable(define("mail"), undo=None, risk=Risk.HIGH),
         REMOTE_DECLARATIONS["remote.reserve"].tool,

@@ -224,5 +224,5 @@ def test_callbacks_may_name_types_that_only_a_type_checker_imports() -> None:
         return to
 
     known = len(UNDOABLE_ACTIVITIES)
-    undoable(do, undo=call_back, **callbacks)
+    undoable(do, undo=call_back, idempotent=False, lookup_by_key=False, **callbacks)
     assert len(UNDOABLE_ACTIVITIES) == known + 1

@@ -95,6 +95,7 @@ async def test_application_error_typed_not_found_error_is_retried(call, client, 
 )
 def test_invalid_remote_declaration_is_rejected(options):
     before = dict(REMOTE_DECLARATIONS)
+    valid = {"undo": "Undo", "idempotent": True, "undo_idempotent": True, "creates": True}
     with pytest.raises(ToolRefused):
-        undoable_remote("Invalid", **{"undo": "Undo", "idempotent": True} | options)
+        undoable_remote("Invalid", **valid | options)
     assert before == REMOTE_DECLARATIONS

@@ -31,7 +31,7 @@ def converter(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def make_step(options: dict[str, Any], **call_options: Any) -> RemoteStep:
     defaults = {"undo": "Refund", "idempotent": True, "refused": ["Busy"], "rejected": ["Declined"]}
-    undoable_remote("Charge", **defaults | options)
+    undoable_remote("Charge", undo_idempotent=True, creates=True, **defaults | options)
     kind = StartNexusOperationInput if "service" in options else StartActivityInput
     fields = {
         field.name: "Charge" if field.name == "operation" else None for field in dataclasses.fields(kind)
@@ -108,10 +108,6 @@ BY_KEY = {"lookup": "Find", "lookup_by_key": True}
 @pytest.mark.parametrize(
     ("options", "error_type", "message", "is_decline"),
     [
-        (BY_KEY | {"rejected": ["HTTPError"]}, "HTTPError", "HTTP Error 504", False),
-        (BY_KEY | {"refused": ["HTTPError"]}, "HTTPError", "HTTP Error 504", False),
-        (BY_KEY | {"rejected": ["HTTPError"]}, "HTTPError", "HTTP Error 402", True),
-        ({"rejected": ["HTTPError"]}, "HTTPError", "HTTP Error 504", True),
         (BY_KEY, "Declined", "HTTP Error 504", True),
         ({"rejected": NON_RETRYABLE}, "Failed", "HTTP Error 504", False),
         ({"rejected": NON_RETRYABLE}, "KeyError", "id", True),

@@ -20,7 +20,12 @@ class Bank:
         self.activities = [self.charge, self.refund]
 
     def declare(self, **options: Any) -> None:
-        undoable(Bank.charge, undo=Bank.refund, undo_args=lambda _, payment: [payment], **options)
+        stated = {"idempotent": False, "undo_idempotent": True, "creates": True}
+        undoable(Bank.charge, undo=Bank.refund, undo_args=lambda _, payment: [payment], **stated | options)
+
+    def declare_hasty_retry(self) -> None:
+        """Declare a step that charges twice after a lost response, because its retry trusts a lookup that lags."""
+        self.declare(lookup=self.find_late, lookup_by_key=True, retry_in_flight=True)
 
     @activity.defn
     async def charge(self, customer: str) -> str:
@@ -44,6 +49,9 @@ class Bank:
     async def find_by_key(self) -> str | None:
         wanted = idempotency_key()
         return next((payment for payment, key in self.payments.items() if key == wanted), None)
+
+    async def find_late(self) -> str | None:
+        return await self.find_by_key() if len(self.payments) > 1 else None
 
     async def find_latest(self, _customer: str) -> str | None:
         return next(reversed(self.payments), None)

@@ -34,7 +34,7 @@ def find_messages(kind: str, options: dict[str, Any]) -> str:
         if kind == "sql":
             undoable_transaction(sessionmaker(create_engine("sqlite://")), debit, undo=credit, **options)
         else:
-            undoable(charge, **({"undo": read, "idempotent": True} if kind == "usual" else {}) | options)
+            undoable(charge, **(USUAL if kind == "usual" else {}) | options)
     except ToolRefused as error:
         return str(error)
     return " ".join(
@@ -43,16 +43,20 @@ def find_messages(kind: str, options: dict[str, Any]) -> str:
 
 
 LOOKUP, PATHS = {"lookup": read}, {"acts_on": ("orders/{order}",)}
+ANSWERS = {"undo_idempotent": True, "creates": True}
+USUAL = {"undo": read, "idempotent": True, **ANSWERS}
+BY_NAME = {"lookup_by_key": False}
 
 
 @pytest.mark.parametrize(
     ("kind", "options", "advised"),
     [
-        ("bare", {"idempotent": True}, {"undo": read}),
+        ("bare", {"idempotent": True, **ANSWERS}, {"undo": read}),
         ("bare", {}, {"undo": None, "risk": Risk.HIGH}),
         ("bare", {"undo": None}, {"risk": Risk.CRITICAL}),
-        ("bare", {"undo": read}, {"idempotent": True}),
-        ("bare", {"undo": read}, {"idempotent": False}),
+        ("bare", {"undo": read}, {"idempotent": True, **ANSWERS}),
+        ("bare", {"undo": read, **ANSWERS}, {"idempotent": False}),
+        ("usual", LOOKUP, BY_NAME),
         ("usual", {"undo": None, "risk": Risk.HIGH, "undo_if_unsure": True}, {"undo": read}),
         (
             "usual",
@@ -61,16 +65,15 @@ LOOKUP, PATHS = {"lookup": read}, {"acts_on": ("orders/{order}",)}
         ),
         ("usual", {"rejected": "Declined"}, {"rejected": ["Declined"]}),
         ("usual", {"lookup_by_key": True}, LOOKUP),
-        ("usual", {"repeat": Repeat.LOOKED_UP}, LOOKUP),
-        ("usual", {"authoritative_lookup": True}, LOOKUP),
-        ("usual", {"absence_only_lookup": True}, LOOKUP),
-        ("usual", {"verify_within": timedelta(1)}, LOOKUP),
+        ("usual", {"repeat": Repeat.LOOKED_UP, **BY_NAME}, LOOKUP),
+        ("usual", {"authoritative_lookup": True, **BY_NAME}, LOOKUP),
+        ("usual", {"absence_only_lookup": True, **BY_NAME}, LOOKUP),
+        ("usual", {"verify_within": timedelta(1), **BY_NAME}, LOOKUP),
         ("usual", {"state": read}, PATHS),
         ("usual", {"lock": True}, PATHS),
         ("usual", {"detect_conflicts": True}, PATHS),
         ("sql", {}, {"detect_conflicts": False}),
         ("sql", {}, PATHS | {"lock": True}),
-        ("sql", {}, {"effect_id": lambda args, _: args.order}),
     ],
 )
 def test_advised_option_ends_the_message(kind: str, options: dict[str, Any], advised: dict[str, Any]) -> None:

@@ -311,7 +311,7 @@ async def test_every_function_runs_in_one_thread_and_inside_interceptors(
         "state": lambda: note("state"),
         "system": lambda _: note("system"),
     }
-    undoable(write, **functions, acts_on=["notes"])
+    undoable(write, **functions, acts_on=["notes"], idempotent=True)
     with ThreadPoolExecutor(1, "mine") as executor:
         options = {"activity_executor": executor, "interceptors": [PropagateTenant()]}
         async with app.serve(write, worker_options=options, **threads):

@@ -49,7 +49,7 @@ async def test_decline_needs_an_operator_only_if_undeclared(app: App, declare: A
     async def refund(errors: list[str]) -> None:
         pytest.fail(f"nothing was charged after {errors}")
 
-    declare(charge, undo=refund, idempotent=True, rejected=rejected)
+    declare(charge, undo=refund, idempotent=True, undo_idempotent=True, creates=True, rejected=rejected)
     policy = retries(2, non_retryable_error_types=["PermissionError", "TimeoutError"])
     options = {"retry_policy": policy, "schedule_to_close_timeout": 60 * SECOND}
     async with app.serve(charge, refund):
@@ -171,7 +171,7 @@ async def test_remote_charge_that_lands_after_its_first_lookup_is_refunded(
         books.append(-30)
 
     options = {"lookup": find_charge, "lookup_by_key": True, "idempotent": False, "rejected": NON_RETRYABLE}
-    undoable_remote(charge, undo=refund, **options)
+    undoable_remote(charge, undo=refund, undo_idempotent=False, **options)
     policy = retries(1, non_retryable_error_types=["KeyError"])
     async with app.serve(charge, find_charge, refund, operations=True):
         body = in_saga(lambda: call(charge, retry_policy=policy, schedule_to_close_timeout=60 * SECOND))

@@ -168,7 +168,7 @@ async def test_programs_differ_only_as_listed(app: App, worker: str, names: set[
     declared = [programs.process_pool] if worker == "processes" else programs.ACTIVITIES
     for function in declared:
         options = {"undo_if_unsure": True, "idempotent": True} | programs.DECLARATIONS[function]
-        undoable(function, undo=lambda: None, **options)
+        undoable(function, undo=lambda: None, undo_idempotent=True, creates=True, **options)
     activities, plain = [*declared, *programs.UNDECLARED], App(app.address, app.namespace, app.dsn)
     slots, problems = asyncio.Semaphore(4), []
     is_quick = worker == "quick"

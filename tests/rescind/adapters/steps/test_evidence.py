@@ -61,7 +61,7 @@ class Group:
         return user in self.members or None
 
     def declare(self, **options: Any) -> None:
-        undoable(Group.add, undo=self.remove, **{"lookup": self.find} | options)
+        undoable(Group.add, undo=self.remove, **{"lookup": self.find, "lookup_by_key": False} | options)
 
 
 def add_ada() -> Any:
@@ -76,9 +76,10 @@ def by_user(args: Any, _result: Any) -> str:
     ("options", "expected"),
     [
         ({"idempotent": True}, ("Later", Grade.NOTHING)),
-        pytest.param({"effect_id": by_user}, ("Later", Grade.NOTHING), marks=pytest.mark.ci),
-        ({}, ("UndoIncomplete", None)),
-        pytest.param({"idempotent": False}, ("UndoIncomplete", None), marks=pytest.mark.ci),
+        pytest.param(
+            {"idempotent": False, "effect_id": by_user}, ("Later", Grade.NOTHING), marks=pytest.mark.ci
+        ),
+        ({"idempotent": False}, ("UndoIncomplete", None)),
     ],
 )
 async def test_membership_that_existed_before_the_call_is_not_removed(app: App, options, expected) -> None:
@@ -105,7 +106,9 @@ async def test_member_that_an_operator_kept_survives_the_rollback_of_an_equal_ca
     app: App, ledger: Ledger
 ) -> None:
     group = Group()
-    group.declare(lookup=None, idempotent=True, effect_id=lambda *_: app.queue)
+    group.declare(
+        lookup=None, idempotent=True, undo_idempotent=True, creates=True, effect_id=lambda *_: app.queue
+    )
     async with app.serve(group.add):
         kept = await app.start_paused(in_saga(then_pause(add_ada)))
         (saga,) = await ledger.sagas_of(kept.id)
@@ -146,7 +149,7 @@ async def test_saga_cannot_commit_a_member_whose_removal_is_pending(app: App) ->
         lookups.put_nowait(user)
         return await group.find(user)
 
-    options = {"lookup": find, "idempotent": True, "effect_id": lambda *_: app.queue}
+    options = {"lookup": find, "lookup_by_key": False, "idempotent": True, "effect_id": lambda *_: app.queue}
     undoable(Group.add, undo=lambda: is_pending.set(), **options)  # noqa: PLW0108  (hides the method's signature)
     async with app.serve(group.add):
         first = await app.start(in_saga(add_ada, fail=True))
@@ -187,7 +190,8 @@ class Payments:
         return f"pay-{order}" if is_visible else None
 
     def declare(self, **options: Any) -> None:
-        undoable(Payments.charge, undo=self.refund, **{"lookup": self.find, "idempotent": True} | options)
+        stated = {"lookup": self.find, "lookup_by_key": False, "idempotent": True}
+        undoable(Payments.charge, undo=self.refund, **stated | options)
 
     def serve(self, app: App) -> Any:
         return app.serve(self.charge, self.refund, self.find)
@@ -274,7 +278,15 @@ async def test_refund_that_never_shows_is_escalated_and_not_repeated_by_a_later_
     [
         {"effect_id": lambda _, payment: payment},
         pytest.param({}, marks=pytest.mark.ci),
-        pytest.param({"effect_id": lambda _, payment: payment, "lookup": None}, marks=pytest.mark.ci),
+        pytest.param(
+            {
+                "effect_id": lambda _, payment: payment,
+                "lookup": None,
+                "undo_idempotent": False,
+                "creates": True,
+            },
+            marks=pytest.mark.ci,
+        ),
     ],
 )
 async def test_payment_id_that_was_refunded_cannot_be_committed(app: App, options) -> None:
@@ -300,7 +312,7 @@ async def test_remote_payment_id_that_was_refunded_cannot_be_committed(app: App)
         undo="refund",
         idempotent=True,
         effect_id=lambda _, payment: payment,
-        undo_idempotent=True,
+        undo_idempotent=False,
         creates=True,
     )
     async with app.serve(payments.charge, payments.refund, operations=True):
@@ -381,7 +393,10 @@ PERMANENT = ApplicationError("unknown article", non_retryable=True)
 async def test_half_of_a_call_is_completed_or_undone(app: App, errors, lookup, options, held) -> None:
     stock = Stock(*errors)
     undoable(
-        Stock.reserve, undo=stock.release, lookup=getattr(stock, lookup), **{"lookup_by_key": True} | options
+        Stock.reserve,
+        undo=stock.release,
+        lookup=getattr(stock, lookup),
+        **{"lookup_by_key": True, "idempotent": False} | options,
     )
     async with app.serve(stock.reserve):
         assert (await app.run(in_saga(lambda: call("reserve"))), stock.held) == (
@@ -399,9 +414,10 @@ async def test_counter_that_returns_an_equal_id_field_is_undone(app: App) -> Non
         taken.append(article)
         return {"warehouse_id": 3}
 
-    undoable(
-        take, undo=lambda article: taken.remove(article), idempotent=False, undo_idempotent=True, creates=True
-    )  # noqa: PLW0108  (names the parameter)
+    def put_back(article: str) -> None:
+        taken.remove(article)
+
+    undoable(take, undo=put_back, idempotent=False, undo_idempotent=False, creates=True)
     async with app.serve(take):
         await app.run(in_saga(lambda: call(take, app.queue)))
         assert (await app.run(in_saga(lambda: call(take, app.queue), fail=True)), taken) == (
@@ -424,9 +440,8 @@ async def test_setter_that_returns_the_same_old_value_as_an_earlier_saga_is_undo
         undo=set_status,
         undo_args=lambda args, old: [args.ticket, old],
         acts_on=("tickets/{ticket}",),
+        state=lambda ticket: tickets[ticket],
         idempotent=True,
-        undo_idempotent=True,
-        creates=True,
     )
     async with app.serve(set_status):
         await app.run(in_saga(lambda: call(set_status, app.queue, "closed")))
@@ -461,12 +476,12 @@ async def test_thread_that_outlives_its_failed_call_is_awaited_and_undone(app: A
     for function in (pay, pay_and_fail):
         undoable(
             function,
-            undo=lambda: payments.clear(),
+            undo=lambda: payments.clear(),  # noqa: PLW0108  (hides the signature)
             undo_if_unsure=True,
             idempotent=True,
             undo_idempotent=True,
             creates=True,
-        )  # noqa: PLW0108  (hides the signature)
+        )
     async with app.serve(pay, pay_and_fail):
         handles = [await app.start(run_once(function)) for function in (pay, pay_and_fail)]
         # By its third extension, an attempt is well past its first deadline.

@@ -108,7 +108,7 @@ async def test_deadline_during_a_wait_has_the_providers_error(app: App) -> None:
 async def test_step_in_doubt_keeps_the_error_and_is_searched_by_its_arguments(
     app: App, ledger: Ledger
 ) -> None:
-    declare(0, name="directory.open")
+    declare(0, name="directory.open", undo_idempotent=True, creates=True)
     async with app.serve(open_account, close_account):
         handle = await app.start(in_saga(lambda: call(open_account, "ada")))
         assert await get_outcome(handle) == "UndoIncomplete"

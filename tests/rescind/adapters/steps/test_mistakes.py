@@ -335,19 +335,6 @@ async def test_undoable_call_outside_block_runs_and_warns_once(
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize(("options", "count"), [({}, 1), ({"idempotent": False}, 0), ({"retired": True}, 0)])
-async def test_omitted_idempotent_is_logged_once_at_start_up(
-    app: App, caplog: pytest.LogCaptureFixture, options: Any, count: int
-) -> None:
-    (bank := Bank()).declare(**options)
-    async with (
-        app.serve(*bank.activities),
-        Worker(app.client, task_queue="second", activities=bank.activities),
-    ):
-        assert len(list_logged(caplog, "charge", "idempotent=True", "idempotent=False")) == count
-
-
-@pytest.mark.ci
 async def test_lookup_that_returns_a_bool_is_named_at_start_up_and_in_the_report(
     app: App, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -391,12 +378,16 @@ async def test_return_without_a_commit_names_rollback(app: App, bank: Bank) -> N
 
 @pytest.mark.ci
 @pytest.mark.parametrize(
-    ("fault", "is_idempotent"), [("response lost", None), ("", None), ("request lost", True)]
+    ("fault", "is_idempotent"), [("response lost", False), ("", False), ("request lost", True)]
 )
 async def test_possible_duplicate_in_a_committed_saga_is_listed(
-    app: App, ledger: Ledger, fault: str, *, is_idempotent: bool | None
+    app: App, ledger: Ledger, fault: str, *, is_idempotent: bool
 ) -> None:
-    (bank := Bank(fault)).declare(**{"idempotent": True} if is_idempotent else {})
+    bank = Bank(fault)
+    if is_idempotent:
+        bank.declare(idempotent=True)
+    else:
+        bank.declare_hasty_retry()
     async with app.serve(*bank.activities):
         await (handle := await app.start(in_saga(charge))).result()
     (saga,) = await SagaSearch(ledger).find(SagaFilter(reference=handle.id), 1)
@@ -415,7 +406,9 @@ def declare_charge(*args: Any, **options: Any) -> None:
 
 
 def declare_undo(**options: Any) -> None:
-    declare_charge(undo=refund, **options)
+    stated = {"idempotent": False, "undo_idempotent": False, "creates": True}
+    by_name = {"lookup_by_key": False} if "lookup" in options else {}
+    declare_charge(undo=refund, **stated | by_name | options)
 
 
 def declare_remote(**options: Any) -> None:

@@ -45,7 +45,14 @@ async def test_only_mocks_run(app: App, mocks_lookup: bool) -> None:
         return function
 
     real = {option: define(option, "real") for option in ("undo", "lookup", "system")}
-    undoable(Provider.charge, **real, undo_if_unsure=True, repeat=Repeat.LOOKED_UP, verify_within=SECOND)
+    undoable(
+        Provider.charge,
+        **real,
+        lookup_by_key=False,
+        undo_if_unsure=True,
+        repeat=Repeat.LOOKED_UP,
+        verify_within=SECOND,
+    )
     names = ["charge", "undo", *["lookup"] * mocks_lookup]
     async with app.serve(*(activity.defn(define(name, "mock")) for name in names)):
         await app.run(in_saga(lambda: call("charge")))
@@ -123,6 +130,7 @@ async def test_only_a_fixed_id_or_a_key_keeps_two_mocked_calls_apart(
         undone.append(result)
 
     options = {"undo_args": lambda _, result: [result], "idempotent": True, "effect_id": effect_id}
+    options |= {"undo_idempotent": False, "creates": True}
     if declared:
         undoable(define(declared), undo=repay, **options)
     else:

@@ -58,7 +58,8 @@ class Shop:
             return f"{account}:1" if sum(self.books[account]) > 0 else None
 
         shared: Any = {"idempotent": False, "max_provider_delay": 0 * SECOND}
-        options = {"undo_args": lambda _, payment: [payment], **shared, **options}
+        stated = {"undo_idempotent": False, "creates": True, "lookup_by_key": False}
+        options = {"undo_args": lambda _, payment: [payment], **shared, **stated, **options}
         declare: Any = {"activity": undoable, "function": undoable_tool, "remote": undoable_remote}[kind]
         self.activities = [] if kind == "function" else [*map(activity.defn, (charge, refund, find))]
         declines = {"refused": NON_RETRYABLE} if kind == "function" else {"rejected": ["Declined"]}

@@ -41,7 +41,8 @@ async def test_outage_costs_neither_an_alert_nor_the_verification(
         return f"payment-{order}" if log[-1] == "charge" else None
 
     declare: Any = undoable_remote if is_remote else undoable
-    declare(charge, undo=refund, lookup=find, idempotent=False, acts_on=("orders/{order}",), lock=True)
+    stated = {"lookup_by_key": False, "idempotent": False, "undo_idempotent": False}
+    declare(charge, undo=refund, lookup=find, **stated, acts_on=("orders/{order}",), lock=True)
     options = {"retry_policy": retries(1)} | (
         {"schedule_to_close_timeout": 600 * SECOND} if is_remote else {}
     )

@@ -94,7 +94,7 @@ async def test_own_call_behaves_as_in_plain_temporal(app: App, names: list[str],
     async with app.serve(hold, free, tools=None, cache=100):
         plain = await run_all(is_plain=True)
     (undoable_remote if is_remote else undoable)(
-        hold, undo=free, idempotent=True, undo_retries=Retries(tries=3)
+        hold, undo=free, idempotent=True, undo_idempotent=True, creates=True, undo_retries=Retries(tries=3)
     )
     async with app.serve(hold, free, operations=is_remote, cache=100):
         assert await run_all(is_plain=False) == plain

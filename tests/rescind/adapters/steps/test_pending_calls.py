@@ -60,7 +60,14 @@ class Service:
     async def serve(self, lookup="find", **options):
         found = {"lookup": lookup, "lookup_by_key": True} if lookup else {}
         undoable_remote(
-            "pay", parameters=[], undo="refund", undo_args=lambda _, paid: [paid], idempotent=True, **found
+            "pay",
+            parameters=[],
+            undo="refund",
+            undo_args=lambda _, paid: [paid],
+            idempotent=True,
+            undo_idempotent=True,
+            creates=True,
+            **found,
         )
         async with (
             self.app.serve(operations=True, cache=10, **options),

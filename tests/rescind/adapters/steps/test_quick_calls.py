@@ -70,7 +70,7 @@ def list_warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
 async def test_compensation_is_local_if_its_timeout_is_short(
     app: App, bank: Bank, declared: dict[str, Any], local_undos: list[str]
 ) -> None:
-    bank.declare(idempotent=False, **declared)
+    bank.declare(**declared)
     async with app.serve(*bank.activities, **QUICK):
         handle = await app.start(in_saga(lambda: asyncio.gather(charge(), charge()), fail=True))
         assert await get_outcome(handle) == "Later"
@@ -107,7 +107,8 @@ async def test_other_calls_are_regular_and_the_worker_says_why_once(
             await charge(**options)
             await saga.commit()
 
-    undoable(Bank.charge, **{"undo": Bank.refund, "idempotent": False} | declared)
+    stated = {"undo": Bank.refund, "undo_idempotent": True, "creates": True}
+    undoable(Bank.charge, idempotent=False, **declared if "undo" in declared else stated | declared)
     async with app.serve(*bank.activities, **worker):
         handle = await app.start(body)
         await handle.result()
@@ -133,7 +134,7 @@ async def test_running_workflow_survives_a_deploy_that_changes_the_conditions(
         await pause()
         await charge(start_to_close_timeout=seconds * SECOND)
 
-    bank.declare(idempotent=False, **SHORT_UNDO)
+    bank.declare(**SHORT_UNDO)
     first, second = dict(first), dict(second)
     seconds, sticky = first.pop("seconds", 5), {"sticky_queue_schedule_to_start_timeout": SECOND}
     async with app.serve(*bank.activities, worker_options=sticky, **first):
@@ -148,7 +149,7 @@ async def test_running_workflow_survives_a_deploy_that_changes_the_conditions(
 async def test_workflow_worker_that_cannot_run_the_step_uses_the_task_queue(app: App, bank: Bank) -> None:
     """It has the activity, without which the SDK rejects a local call, but started before the declaration."""
     async with app.serve(*bank.activities, worker_options={"no_remote_activities": True}, **QUICK):
-        bank.declare(idempotent=False, **SHORT_UNDO)
+        bank.declare(**SHORT_UNDO)
         async with app.serve(*bank.activities, worker_options={"workflows": []}):
             handle = await app.start(in_saga(charge))
             await handle.result()
@@ -164,7 +165,7 @@ async def test_no_attempt_starts_after_the_total_timeout(app: App) -> None:
         )
 
     bank = Bank("request lost", "request lost")
-    bank.declare(idempotent=False, refused=[ConnectionError])
+    bank.declare(refused=[ConnectionError])
     async with app.serve(*bank.activities, **QUICK):
         handle = await app.start(in_saga(body))
         assert await get_outcome(handle) == "ConnectionError"
@@ -180,7 +181,7 @@ async def test_repeated_task_repeats_no_call_and_undoes_the_branch_that_it_left(
             await call_locally("charge", "bob")
             raise RuntimeError("the workflow task fails")
 
-    bank.declare(idempotent=False)
+    bank.declare()
     async with app.serve(*bank.activities, **QUICK):
         await (await app.start(in_saga(body))).result()
     assert ([payment[:3] for payment in bank.payments], bank.refunds) == (["ada"], ["rollback"])
@@ -202,9 +203,10 @@ async def test_rollback_lets_a_running_call_finish(app: App) -> None:
         await has_started.wait()
         raise ApplicationError("no flight", type="Later", non_retryable=True)
 
-    undoable(
-        hold_seat, undo=lambda seat: undone.append(seat), idempotent=False, undo_idempotent=True, creates=True
-    )  # noqa: PLW0108  (needs a signature)
+    def release_seat(seat: str) -> None:
+        undone.append(seat)
+
+    undoable(hold_seat, undo=release_seat, idempotent=False, undo_idempotent=False, creates=True)
     async with app.serve(hold_seat, fail_later, **QUICK):
         handle = await app.start(
             in_saga(lambda: asyncio.gather(call_locally(hold_seat), call_locally(fail_later)))
@@ -217,7 +219,7 @@ async def test_own_local_compensation_is_the_undo_of_a_quick_call(app: App, bank
     async def body() -> None:
         assert await call_locally("refund", await charge()) == "refunded"
 
-    bank.declare(idempotent=False, **SHORT_UNDO)
+    bank.declare(**SHORT_UNDO)
     async with app.serve(*bank.activities, **QUICK):
         handle = await app.start(in_saga(body, fail=True))
         assert await get_outcome(handle) == "Later"
@@ -237,7 +239,7 @@ async def test_call_of_a_terminated_workflow_is_undone_although_no_history_has_i
         await charge()
         await call_locally(wait_for_release)
 
-    bank.declare(idempotent=False, **SHORT_UNDO)
+    bank.declare(**SHORT_UNDO)
     async with app.serve(*bank.activities, wait_for_release, operations=True, **QUICK):
         handle = await app.start(in_saga(body))
         await eventually(lambda: bool(bank.payments))
@@ -267,7 +269,7 @@ async def test_long_task_keeps_its_timer_for_a_call_that_must_not_wait_in_a_queu
             await charge(**current)
 
     monkeypatch.setattr(TIMINGS, "max_workflow_task_seconds", 0)
-    bank.declare(idempotent=False, **SHORT_UNDO)
+    bank.declare(**SHORT_UNDO)
     current = options
     async with app.serve(*bank.activities, worker_options=worker, **QUICK):
         handle = await app.start(in_saga(body))

@@ -65,6 +65,7 @@ class Tenants:
 
 
 def declare(kind: str, **options: Any) -> None:
+    options |= {"undo_idempotent": True, "creates": True}
     if kind == "remote":
         undoable_remote("insert", undo="delete", idempotent=True, **options)
     else:
@@ -112,7 +113,7 @@ async def test_rejection_after_lost_response_is_escalated(app: App, kind: str) -
     [
         ("cut off", "rejected", RuntimeError),
         ("cut off", "refused", RuntimeError),
-        ("hangs", "rejected", OSError),
+        ("hangs", "rejected", TimeoutError),
     ],
 )
 async def test_listed_error_type_does_not_cover_an_interruption(
@@ -120,7 +121,14 @@ async def test_listed_error_type_does_not_cover_an_interruption(
 ) -> None:
     """Rescind reports an interruption as a RuntimeError or a TimeoutError, which the activity did not raise."""
     tenants = Tenants(fault)
-    undoable(Tenants.insert, undo=Tenants.delete, idempotent=False, **{option: [listed]})
+    undoable(
+        Tenants.insert,
+        undo=Tenants.delete,
+        idempotent=False,
+        undo_idempotent=True,
+        creates=True,
+        **{option: [listed]},
+    )
 
     async def body() -> None:
         await call("insert", "acme", retry_policy=retries(2), start_to_close_timeout=SECOND)
@@ -176,7 +184,7 @@ async def test_listed_error_type_does_not_cover_a_result_that_cannot_be_serializ
 
 async def test_rejection_after_lost_request_is_settled_by_the_lookup(app: App) -> None:
     tenants = Tenants("request lost", "taken")
-    declare("local", rejected=[NameTaken], lookup=Tenants.find)
+    declare("local", rejected=[NameTaken], lookup=Tenants.find, lookup_by_key=False)
     async with app.serve(*tenants.activities):
         assert await app.run(in_saga(insert)) == "ActivityError"
     assert (tenants.attempts, tenants.undo_attempts) == (2, 0)

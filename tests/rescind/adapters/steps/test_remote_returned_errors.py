@@ -52,7 +52,7 @@ def declare(**options):
     REMOTE_DECLARATIONS.clear()
     _remote_steps._build_tool.cache_clear()
     defaults = {"undo": "credit", "failed_if": has_error, "max_provider_delay": 0 * SECOND}
-    undoable_remote("debit", idempotent=True, **defaults | options)
+    undoable_remote("debit", idempotent=True, undo_idempotent=False, creates=True, **defaults | options)
 
 
 def debit(name="debit", **options):

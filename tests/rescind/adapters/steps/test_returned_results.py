@@ -63,7 +63,8 @@ class Notes:
             return self.delete(name)
 
         do = activity.defn(name="add")(add if is_async else add_blocking)
-        undoable(do, undo=delete if is_async else self.delete, **options)
+        stated = {} if "state" in options else {"undo_idempotent": True, "creates": True}
+        undoable(do, undo=delete if is_async else self.delete, **stated | options)
         return do
 
 
@@ -132,7 +133,7 @@ async def test_rollback_follows_the_contract(
 @pytest.mark.release
 async def test_dry_run_compares_the_state(app: App) -> None:
     notes = Notes()
-    add = notes.declare(is_async=True, state=notes.texts.get, acts_on=ACTS_ON)
+    add = notes.declare(is_async=True, state=notes.texts.get, acts_on=ACTS_ON, idempotent=True)
 
     async def body() -> list[tuple[bool, bool]]:
         async with Saga(key="notes") as saga:
@@ -175,11 +176,11 @@ async def test_state_keeps_a_note_that_another_saga_commits_during_the_call(app:
 
     undoable(
         add,
-        undo=lambda name: notes.pop(name),
-        state=lambda name: notes.get(name),
+        undo=lambda name: notes.pop(name),  # noqa: PLW0108  (names the parameter)
+        state=lambda name: notes.get(name),  # noqa: PLW0108  (takes only the first argument)
         acts_on=ACTS_ON,
         idempotent=True,
-    )  # noqa: PLW0108
+    )
     async with app.serve(add, cache=100):
         outcomes = await asyncio.gather(*map(race, turns))
     assert (outcomes, notes) == ([("saved", "UndoIncomplete")] * 2, dict.fromkeys(turns, "winner"))
@@ -235,7 +236,7 @@ async def test_own_call_of_a_failing_undo_gets_its_value_and_the_step_is_stuck(a
         seen.append(await call(delete, "locked"))
 
     check: dict[str, Any] = {option: notes.texts.get if option == "state" else is_error}
-    undoable(add, undo=delete, acts_on=ACTS_ON, **check)
+    undoable(add, undo=delete, acts_on=ACTS_ON, idempotent=True, undo_idempotent=True, creates=True, **check)
     async with app.serve(add, delete, cache=100):
         handle = await app.start(in_saga(body))
         assert await get_outcome(handle) == "UndoIncomplete"

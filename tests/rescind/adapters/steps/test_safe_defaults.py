@@ -17,7 +17,7 @@ from tests.support.cases import one_quick
 )
 async def test_another_payment_is_neither_adopted_nor_refunded(app: App, fault: str) -> None:
     bank = Bank(fault)
-    bank.declare(lookup=bank.find_latest, undo_if_unsure=True)
+    bank.declare(lookup=bank.find_latest, lookup_by_key=False, undo_if_unsure=True)
     if "another" not in fault:
         bank.payments["other"] = "other key"
     async with app.serve(*bank.activities):
@@ -28,7 +28,7 @@ async def test_another_payment_is_neither_adopted_nor_refunded(app: App, fault: 
 @pytest.mark.ci
 async def test_earlier_payment_found_by_lookup_causes_no_second_refund(app: App) -> None:
     bank = Bank()
-    bank.declare(lookup=bank.find_latest)
+    bank.declare(lookup=bank.find_latest, lookup_by_key=False)
     bank.payments["other"] = "other key"
     async with app.serve(*bank.activities):
         assert await app.run(in_saga(charge, fail=True)) == "Later"
@@ -38,7 +38,7 @@ async def test_earlier_payment_found_by_lookup_causes_no_second_refund(app: App)
 @pytest.mark.parametrize("lookup", ["find_latest", pytest.param("find_by_key", marks=pytest.mark.ci)])
 async def test_lost_response_is_recovered_by_lookup(app: App, lookup: str) -> None:
     bank = Bank("response lost")
-    bank.declare(lookup=getattr(bank, lookup))
+    bank.declare(lookup=getattr(bank, lookup), lookup_by_key=lookup == "find_by_key")
     async with app.serve(*bank.activities):
         assert [await app.run(in_saga(charge))] == list(bank.payments)
 
@@ -59,7 +59,6 @@ async def test_non_retryable_failure_is_undone_instead_of_recovered(app: App, fa
     ("fault", "options", "expected"),
     one_quick(
         [
-            ("response lost", {"undo_if_unsure": True}, ("UndoIncomplete", 1)),
             ("request lost", {"idempotent": True}, ("Later", 0)),
             ("request lost", {"refused": [ConnectionError], "classify_error": lambda _: None}, ("Later", 0)),
             ("request lost", {"refused": ["Declined"], "classify_error": lambda _: NOTHING}, ("Later", 0)),
@@ -74,12 +73,12 @@ async def test_undo_after_a_retry(app: App, fault: str, options: Any, expected: 
     assert len(bank.refunds) == 1
 
 
-async def test_undo_after_a_retry_that_may_have_duplicated_is_escalated(app: App) -> None:
+async def test_lost_response_without_a_lookup_is_escalated_and_not_retried(app: App) -> None:
     bank = Bank("response lost")
     bank.declare()
     async with app.serve(*bank.activities):
         assert await app.run(in_saga(charge, fail=True)) == "UndoIncomplete"
-    assert (len(bank.payments), len(bank.refunds)) == (1, 1)
+    assert (len(bank.payments), len(bank.refunds)) == (1, 0)
 
 
 @pytest.mark.ci
@@ -92,7 +91,7 @@ async def test_committed_report_notes_possible_duplicate(app: App) -> None:
         return [step.error is not None for step in saga.report().steps]
 
     bank = Bank("response lost")
-    bank.declare()
+    bank.declare_hasty_retry()
     async with app.serve(*bank.activities):
         assert await app.run(body) == [True, False]
 
@@ -105,7 +104,7 @@ async def test_later_payment_is_not_refunded_as_duplicate(app: App, fault: str) 
         await pause()
 
     bank = Bank(fault)
-    bank.declare(lookup=bank.find_latest, verify_within=SECOND)
+    bank.declare(lookup=bank.find_latest, lookup_by_key=False, verify_within=SECOND)
     async with app.serve(*bank.activities):
         first = await app.start_paused(in_saga(body, fail=True))
         payment = await app.run(in_saga(charge))

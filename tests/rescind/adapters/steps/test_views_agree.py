@@ -79,16 +79,19 @@ async def assert_duplicate(ledger: Ledger, handle: Handle, *, expected: bool) ->
 @pytest.mark.parametrize(
     ("faults", "is_idempotent", "fails", "expected"),
     [
-        (["response lost"], None, False, True),
-        (["response lost"], None, True, True),  # one payment is refunded, and the step is stuck
+        (["response lost"], False, False, True),
         (["request lost"], True, False, False),
         (["request lost"], True, True, False),
     ],
 )
 async def test_views_agree_on_a_retried_activity(
-    app: App, ledger: Ledger, faults: list[str], *, is_idempotent: bool | None, fails: bool, expected: bool
+    app: App, ledger: Ledger, faults: list[str], *, is_idempotent: bool, fails: bool, expected: bool
 ) -> None:
-    (bank := Bank(*faults)).declare(**{"idempotent": True} if is_idempotent else {})
+    bank = Bank(*faults)
+    if is_idempotent:
+        bank.declare(idempotent=True)
+    else:
+        bank.declare_hasty_retry()
     async with app.serve(*bank.activities):
         await get_outcome(handle := await app.start(in_saga(charge, fail=fails)))
         await assert_duplicate(ledger, handle, expected=expected)
@@ -102,7 +105,9 @@ async def test_views_agree_on_a_step_that_the_lookup_settled(
     async def find_late() -> str | None:
         return None if bank.script else await bank.find_by_key()
 
-    (bank := Bank(*["response lost"] * attempts)).declare(lookup=find_late, lookup_by_key=True)
+    (bank := Bank(*["response lost"] * attempts)).declare(
+        lookup=find_late, lookup_by_key=True, retry_in_flight=True
+    )
     async with app.serve(*bank.activities):
         await (
             handle := await app.start(
