@@ -1,6 +1,7 @@
 """The command, as anybody runs it."""
 
 import os
+import re
 import subprocess
 import sys
 
@@ -9,6 +10,7 @@ import pytest
 from benchmarks.undo.__main__ import main
 from benchmarks.undo.scenarios import Fault
 from benchmarks.undo.scoring import Verdict
+from benchmarks.undo.steps import load_capabilities
 
 
 @pytest.mark.parametrize(
@@ -51,8 +53,12 @@ def test_short_run_reports_wrong_verdicts_only_for_control():
 
 @pytest.mark.timeout(600)
 def test_lost_undo_response_is_verified_or_alerts_without_undoes_remainder():
-    """The command lists wrong and avoidable verdicts, and an alert is the only one allowed."""
+    """The command lists wrong and avoidable verdicts, and only alerts are allowed. A lookup avoids a stuck step."""
     command = [sys.executable, "-m", "benchmarks.undo", "--show", "--only", "rescind_no_repeat"]
     run = subprocess.run([*command, "--faults", "UNDO_LOST"], capture_output=True, text=True, check=True)
     listed = {verdict for verdict in Verdict if f"): {verdict}: " in run.stdout}
-    assert listed == {Verdict.UNVERIFIED_ALERTED}, run.stdout
+    assert listed == {Verdict.UNVERIFIED_ALERTED, Verdict.ESCALATED_NEEDLESSLY}, run.stdout
+    blind = {where.replace("/", "_") for where, offer in load_capabilities().items() if not offer.has_lookup}
+    stuck = set(re.findall(rf"\): {Verdict.ESCALATED_NEEDLESSLY}: step \d+: (\w+)#", run.stdout))
+    assert stuck
+    assert stuck <= blind, run.stdout

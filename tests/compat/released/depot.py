@@ -72,7 +72,7 @@ async def refund(name: str) -> None:
     log_call(name, "refund")
 
 
-undoable(charge, undo=refund, **new_keywords(creates=True, idempotent=False, undo_idempotent=False))
+undoable(charge, undo=refund, **new_keywords(creates=True, idempotent=True, undo_idempotent=False))
 PACK = Tool(
     name="depot.pack", description="Pack a parcel.", forward=pack, compensate=unpack, is_reversible=True
 )
