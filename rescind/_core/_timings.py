@@ -66,8 +66,8 @@ class Timings:
     """How long a failing lookup is retried while an operator or a test waits for the answer."""
     own_error_retry_seconds: float = 290.0
     """How long a call that fails after its write is retried. That ends before its saga counts as stalled."""
-    trial_baseline_seconds: float = 1.0
-    """The timeout of the lookup before a call, if that lookup is only presumed to search by the idempotency key."""
+    decline_lookup_seconds: float = 5.0
+    """The timeout of the lookup that checks a decline, which the workflow waits for."""
     key_lifetime_seconds: float = 24 * 3600
     """How long a provider is trusted to remember an idempotency key. Stripe promises this much."""
     pending_alert_delay: timedelta = timedelta(minutes=5)

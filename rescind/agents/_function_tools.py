@@ -17,7 +17,6 @@ from temporalio import activity
 from typing_extensions import Unpack
 
 from rescind._core.adapters._activity_context import wait_if_awaitable
-from rescind._core.adapters._bytecode import may_call_idempotency_key
 from rescind._core.adapters._declaration import OWN_UNDO_ATTRIBUTE, ErrorTypes, get_adapter
 from rescind._core.adapters._declines import NON_RETRYABLE
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES, undoable
@@ -168,8 +167,6 @@ def undoable_tool(
         setattr(undo_function, OWN_UNDO_ATTRIBUTE, True)
     vars(do)["adapt_undo_args"] = partial(results.adapt_callback, "undo_args")  # for the default `undo_args`
     read = None if lookup is None else read_framework_tool(lookup, deps)
-    if lookup_by_key is None and read and not read.arguments.model_fields and callable(read.source):
-        lookup_by_key = may_call_idempotency_key(read.source) or None
     is_first = name not in UNDOABLE_ACTIVITIES  # the workflow sandbox imports the declaration again
     declared: AnyTool = undoable(
         activity.defn(name=name)(do),
@@ -180,7 +177,7 @@ def undoable_tool(
         undo_failed_if=undo_failed_if,
         state=None if state is None else _adapt_read("state", read_framework_tool(state, deps), function),
         restores=restores,
-        lookup=read and _adapt_read("lookup", read, function, results.store_found),
+        lookup=None if read is None else _adapt_read("lookup", read, function, results.store_found),
         lookup_by_key=lookup_by_key,
         idempotent=idempotent,
         undo_idempotent=undo_idempotent,
@@ -267,12 +264,15 @@ def _adapt_read(
     if unknown := [name for name in required if name not in tool.arguments.model_fields]:
         problem = f"the {option} takes {', '.join(unknown)}, which the tool does not; use the tool's parameter names"
         raise ToolRefused(tool.name, [problem])
-    return _adapt(
+    adapted = _adapt(
         lookup,
         tool.build_signature(),
         lambda arguments: nullcontext(lookup.add_defaults(tool.add_defaults(arguments))),
         store,
     )
+    vars(adapted)["rescind_source"] = lookup.source
+    vars(adapted)["rescind_parameter_count"] = len(lookup.arguments.model_fields)
+    return adapted
 
 
 def _adapt(

@@ -7,8 +7,8 @@ The module has two independent parts, and a comment heads each:
 | Results | `effect_id` | whether equal calls yielded one effect | the step's `fingerprint`, hashed |
 | Requests | `acts_on` | which record a `SetFields` describes | the step's `resources`, hashed |
 
-Both can only stop a saga or an undo, with a message that names the option. The guess for an omitted `lookup_by_key` is
-in `_bytecode.py`. `is_name` shares the helpers of the first part, but is a separate guess that affects neither hash.
+Both can only stop a saga or an undo, with a message that names the option. `is_name` shares the helpers of the first
+part, but is a separate guess that affects neither hash.
 
 Stored hashes are never recomputed: the ledger compares them with those of later calls, which a later release may make.
 So a refactoring is safe only if every input still gives the same text, byte for byte. If the text changes, open sagas

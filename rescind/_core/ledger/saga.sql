@@ -187,6 +187,6 @@ begin
                 'is_detected', case when before is not null and unproven = '{}' and detects_conflicts is not false
                     then facts -> 'detected' is not null or (fingerprint is not null and not is_declared_id(fingerprint))
                     end)),
-            'tries', attempt - coalesce(unmade, 0), 'is_completed', (facts ? 'is_completed') is true)
+            'tries', attempt - coalesce(unmade, 0), 'is_completed', (facts ? 'is_completed') is true, 'error', error)
         from effect where key = effect_key and saga = saga_id);
 end $$;

@@ -77,6 +77,7 @@ class Facts:
         finding: What the lookup shows now.
         can_retry: The call has an attempt left.
         keeps_failing: So many attempts have failed that another is unlikely to return.
+        is_denied: The provider denied each attempt that may have acted, and the step can fail and be undone.
         has_conflict: Another saga wrote or relies on the same resource.
         has_overlap: The workflow made a call to the compensation that may have undone some or all of the step.
         may_be_gone: The undo was escalated, was rejected or may have worked, or the lookup is declared authoritative.
@@ -89,6 +90,7 @@ class Facts:
     finding: Finding
     can_retry: bool = False
     keeps_failing: bool = False
+    is_denied: bool = False
     has_conflict: bool = False
     has_overlap: bool = False
     may_be_gone: bool = False
@@ -103,7 +105,7 @@ def decide(declared: Declared, facts: Facts) -> Action:
     1. Any: The worker reaches another system. -> Escalate
     2. Outcome unknown: An attempt is left, and the call is idempotent, has no lookup, or had no effect by its lookup.
        A `Tool` is also retried after partial work. -> Retry
-    3. Outcome unknown: The lookup finds partial work. -> Compensate
+    3. Outcome unknown: The lookup finds partial work, or the effect of a call that the provider denied. -> Compensate
     4. Outcome unknown: `undo_if_unsure` is set, and no lookup finds an effect, or the call is idempotent and yet
        never returned. -> Compensate
     5. Outcome unknown: The lookup finds the effect. -> Adopt the result
@@ -120,8 +122,8 @@ def decide(declared: Declared, facts: Facts) -> Action:
         -> Verify later
     14. Any: No other rule matches. -> Escalate
 
-    While a request may still arrive, the rules that rely on not finding its effect wait: 3, 6, 9, rule 2 unless the
-    call is idempotent, rule 4 unless the lookup finds the effect, and rule 12 if there is a lookup.
+    While a request may still arrive, the rules that rely on not finding its effect wait: 6, 9, rule 2 unless the
+    call is idempotent, rules 3 and 4 unless the lookup finds the effect, and rule 12 if there is a lookup.
 
     A provider may reject the repeat of a call that worked. So if the lookup finds the effect, rule 2 stops applying
     after four failed attempts or a non-retryable error. If adopting the result would alert, it applies for up to five
@@ -164,7 +166,8 @@ def _decide_outcome(declared: Declared, facts: Facts) -> Action | None:
     # Only a call that returns shows that its work is complete. But a repeat can also fail because it is a repeat.
     prefers_retry = facts.can_retry and declared.is_idempotent and not facts.keeps_failing
     if finding is Finding.OWN_EFFECT and not prefers_retry:
-        return Action.COMPENSATE if declared.is_idempotent and declared.undo_if_unsure else Action.ADOPT
+        is_incomplete = facts.is_denied or (declared.is_idempotent and declared.undo_if_unsure)
+        return Action.COMPENSATE if is_incomplete else Action.ADOPT
     can_resume = finding is Finding.PARTIAL_EFFECT and declared.resumes_partial
     is_retry_safe = declared.is_idempotent or is_absent or can_resume
     if facts.can_retry and (is_retry_safe or finding is Finding.NO_LOOKUP):

@@ -4,6 +4,7 @@ from datetime import datetime
 
 from pydantic import Field, JsonValue
 
+from rescind._core.adapters._declines import CallError
 from rescind._core.contract._models import FrozenModel
 from rescind._core.protocol._payloads import ActivitySpec, ForwardInput, SagaRef, StepRef, StepResult
 from rescind.evidence._classification import AttemptOutcome
@@ -59,6 +60,8 @@ class FinishRemoteInput(SagaRef):
         failed_event_id: The history event that started an attempt with a non-retryable error. If that was the call's
             first attempt, no request is on its way.
         own_error: The type of an error that the declaration could list, and whether it was non-retryable.
+        last_error: The other service's last error, if Temporal reports one.
+        was_retried: Whether the call is known to have had several attempts.
         attempt: The ledger's number for the call.
         outcome: How the call ended.
         result: What it returned.
@@ -75,6 +78,8 @@ class FinishRemoteInput(SagaRef):
     rejected_event_id: int = 0
     failed_event_id: int = 0
     own_error: tuple[str, bool] | None = None
+    last_error: CallError | None = None
+    was_retried: bool = False
     attempt: int
     outcome: AttemptOutcome
     result: JsonValue = None

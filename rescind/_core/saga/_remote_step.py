@@ -52,7 +52,14 @@ from temporalio.workflow import NexusOperationHandle
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._activity_context import FIRST_RUN_PREFIX
-from rescind._core.adapters._declines import OwnError, describe_for_advice, is_inconclusive, needs_lookup
+from rescind._core.adapters._declines import (
+    CallError,
+    OwnError,
+    describe_call_error,
+    describe_for_advice,
+    is_inconclusive,
+    quotes_lost_response,
+)
 from rescind._core.adapters._remote import RemoteDeclaration
 from rescind._core.adapters._result_checks import ReturnedFailure, find_returned_failure
 from rescind._core.adapters._signature import decode_value, encode_value
@@ -345,11 +352,26 @@ class RemoteStep:
             return False
         return self._declared.rejected.has_non_retryable and not self._is_inconclusive
 
-    def _is_listed(self, error: BaseException, types: Collection[str]) -> bool:
-        """Return whether a failure has one of these types, unless that is a catch-all for a lost response."""
-        name = get_failure_type(error)
-        is_doubted = name in self._declared.catch_alls and needs_lookup(self._declared.tool, error)
-        return name in types and not is_doubted
+    @staticmethod
+    def _is_listed(error: BaseException, types: Collection[str]) -> bool:
+        """Return whether a failure has one of these types, unless it reports a lost response."""
+        return get_failure_type(error) in types and not quotes_lost_response(error.__cause__ or error)
+
+    @property
+    def _last_error(self) -> CallError | None:
+        """The other service's last error. It is the cause of a timeout that ends the call between two attempts."""
+        cause = next((each for each in iter_causes(self._error) if isinstance(each, ApplicationError)), None)
+        return describe_call_error(cause) if cause else None
+
+    @property
+    def _was_retried(self) -> bool:
+        """Whether an activity may have failed more than once, as far as its error shows."""
+        error = self._error
+        if self._has_one_attempt or not isinstance(error, ActivityError):
+            return False
+        if _get_timeout_type(error) is TimeoutType.SCHEDULE_TO_CLOSE:
+            return error.cause is not None and error.cause.__cause__ is not None
+        return error.retry_state in (RetryState.MAXIMUM_ATTEMPTS_REACHED, RetryState.TIMEOUT)
 
     @property
     def _is_inconclusive(self) -> bool:
@@ -494,6 +516,8 @@ class RemoteStep:
             rejected_event_id=self._rejected_event_id,
             failed_event_id=self._failed_event_id,
             own_error=self._advised_error,
+            last_error=self._last_error,
+            was_retried=self._was_retried,
             attempt=began.attempt,
             begun_by=began.run_id,
             cancelled_call=self._get_call_id(params) if is_cancelled else None,

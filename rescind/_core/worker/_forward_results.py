@@ -119,6 +119,12 @@ async def describe_applied(
     )
 
 
+def mark_failed(applied: AppliedCall) -> AppliedCall:
+    """Keep the result for the compensation alone, so that neither a retry nor a reset can succeed with it."""
+    facts = (applied.facts or {}) | {"has_failed": True}
+    return dataclasses.replace(applied, facts=facts)
+
+
 async def record_success(state: ForwardState, applied: AppliedCall) -> StepResult:
     """Record the effect as applied, even if the tool returned an invalid result."""
     serialized = applied.result

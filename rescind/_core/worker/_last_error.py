@@ -34,7 +34,7 @@ async def keep_last_error() -> AsyncGenerator[None]:
     except ApplicationError as wait:
         if not _is_wait(wait) or activity.info().attempt <= 1:
             raise
-        last = await _fetch_call_error()
+        last = await fetch_call_error()
         if last is None:
             raise
         message = get_cause_message(last)
@@ -66,7 +66,7 @@ def _is_wait(failure: ApplicationError) -> bool:
     return (failure.type in _WAIT_TYPES or is_undo_wait) and not has_own_error
 
 
-async def _fetch_call_error() -> BaseException | None:
+async def fetch_call_error() -> BaseException | None:
     """Return the provider's error or the timeout that the previous attempt ended with or carried, if any."""
     failure = await fetch_last_failure()
     if failure.HasField("timeout_failure_info"):

@@ -16,7 +16,6 @@ from rescind._core.adapters._declines import (
     doubts_listing,
     is_denial,
     is_inconclusive,
-    may_cover_lost_response,
 )
 from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.contract._errors import truncate_and_escape
@@ -113,7 +112,8 @@ class PossibleDuplicate(Refused):
     def __init__(self) -> None:
         super().__init__(
             f"the compensation ran once, but {POSSIBLE_DUPLICATE_MESSAGE}. Check the provider, remove any duplicate "
-            "and run `rescind resolve`. To avoid this, declare `idempotent` or a lookup by idempotency key"
+            "and run `rescind resolve`. To avoid this, declare a lookup by idempotency key, or idempotent=True "
+            "(in place of retry_in_flight=True) if the provider ignores a repeated call"
         )
 
 
@@ -211,28 +211,20 @@ def is_rejection(tool: AnyTool, error: Exception) -> bool:
     """Return whether the provider has declined the compensation, for another reason than a conflict."""
     evidence = classify_error(error, tool.proves)
     is_declined = is_non_retryable(tool, error) or (evidence.nothing_happened and not evidence.try_again)
-    return is_declined and not (isinstance(error, Conflict | Unproven) or is_wrapped_unknown(tool, error))
+    is_open = is_wrapped_unknown(tool, error) or doubts_listing(tool, error)
+    return is_declined and not (isinstance(error, Conflict | Unproven) or is_open)
 
 
 def is_final_answer(tool: AnyTool, error: Exception) -> bool:
-    """Return whether a rejection is about the effect, unlike a 403, or a 500 that a catch-all lists."""
-    return is_rejection(tool, error) and not (_is_listed_outage(tool, error) or is_denial(error))
-
-
-def _is_listed_outage(tool: AnyTool, error: Exception) -> bool:
-    """Return whether an error such as a 500 counts as a decline only because the declaration lists a broad class."""
-    return get_step_kind(tool).is_caught_by_catch_all(error) and is_inconclusive(error, has_lookup=True)
+    """Return whether a rejection is about the effect, unlike a 403."""
+    return is_rejection(tool, error) and not is_denial(error)
 
 
 def proves_no_effect(tool: AnyTool, error: Exception) -> bool:
-    """Return whether the error proves that its request had no effect, unlike a 504, or a 500 in a catch-all."""
-    is_doubtful = _is_listed_outage(tool, error) or may_cover_lost_response(tool, error)
-    return classify_error(error, tool.proves).nothing_happened and not is_doubtful
+    """Return whether the error proves that its request had no effect, unlike a listed class that carries a 504."""
+    return classify_error(error, tool.proves).nothing_happened and not doubts_listing(tool, error)
 
 
 def has_unknown_outcome(tool: AnyTool, error: Exception) -> bool:
     """Return whether a compensation that raised may nevertheless have finished, as after a lost response."""
-    if is_rejection(tool, error):
-        return False
-    is_cleared = classify_error(error, tool.proves).nothing_happened
-    return not is_cleared or doubts_listing(tool, error, is_catch_all=False)
+    return not (is_rejection(tool, error) or proves_no_effect(tool, error))

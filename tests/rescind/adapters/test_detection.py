@@ -1,16 +1,15 @@
 """What is guessed about a step that declares no `effect_id`, `acts_on` or `lookup_by_key`."""
 
 import functools
-import inspect
 import json
-from types import FunctionType, ModuleType, SimpleNamespace
+from types import ModuleType, SimpleNamespace
 from typing import Any
 
 import pytest
 
 import rescind
 from rescind import Request, idempotency_key
-from rescind._core.adapters._bytecode import can_skip_key, may_call_idempotency_key, refers_to_idempotency_key
+from rescind._core.adapters._bytecode import may_call_idempotency_key
 from rescind._core.adapters._detection import (
     CompletedCall,
     detect_shared_effect,
@@ -208,38 +207,19 @@ billing = ModuleType("billing")
 billing.idempotency_key = lambda: "the application's own"
 
 KEY_USES = {
-    "a direct call": (Payments.refund, True, True),
-    "a method": (Payments().refund, True, True),
-    "a method that uses the module": (Payments().void, False, True),
-    "under a decorator": (functools.wraps(Payments.refund)(lambda: None), False, True),
-    "another function of the module": (lambda: rescind.remember, False, False),
-    "another module's function": (lambda: billing.idempotency_key, False, False),
-    "a module without the function": (lambda: json.idempotency_key, False, False),
-    "an argument's attribute": (lambda payment: payment.idempotency_key, False, False),
-    "an argument named like the module": (lambda rescind: rescind.idempotency_key, False, False),
-    "an object without code": (functools.partial(print), False, False),
+    "a direct call": (Payments.refund, True),
+    "a method": (Payments().refund, True),
+    "a method that uses the module": (Payments().void, True),
+    "under a decorator": (functools.wraps(Payments.refund)(lambda: None), True),
+    "another function of the module": (lambda: rescind.remember, False),
+    "another module's function": (lambda: billing.idempotency_key, False),
+    "a module without the function": (lambda: json.idempotency_key, False),
+    "an argument's attribute": (lambda payment: payment.idempotency_key, False),
+    "an argument named like the module": (lambda rescind: rescind.idempotency_key, False),
+    "an object without code": (functools.partial(print), False),
 }
 
 
-@pytest.mark.parametrize(("function", "refers", "may_call"), KEY_USES.values(), ids=KEY_USES)
-def test_code_shows_whether_a_function_uses_its_key(function: Any, refers: bool, may_call: bool) -> None:
-    assert (refers_to_idempotency_key(function), may_call_idempotency_key(function)) == (refers, may_call)
-
-
-@pytest.mark.parametrize(
-    ("body", "can_skip"),
-    [
-        ("return await get(idempotency_key())", False),
-        ("key = idempotency_key()\n    return get(key) if order else get(order)", False),
-        ("await get(order)\n    return await get(idempotency_key()) or get(order)", False),
-        ("async with client as api:\n        return await api.get(idempotency_key())", False),
-        ("rows = await client.find()\n    return rows[0] if rows else None", False),
-        ("return get(idempotency_key() if order.is_card else order)", True),
-        ("return get(order) or get(rescind.idempotency_key())", True),
-        ("if order.is_voucher:\n        return get(order)\n    return get(idempotency_key())", True),
-        ("return await (find_card(order) if order.is_card else find_voucher(order))", True),
-    ],
-)
-def test_lookup_can_skip_its_key_only_if_a_branch_precedes_it(body, can_skip):
-    [code] = filter(inspect.iscode, compile(f"async def find(order):\n    {body}", "", "exec").co_consts)
-    assert can_skip_key(FunctionType(code, {})) is can_skip
+@pytest.mark.parametrize(("function", "may_call"), KEY_USES.values(), ids=KEY_USES)
+def test_code_shows_whether_a_function_uses_its_key(function: Any, may_call: bool) -> None:
+    assert may_call_idempotency_key(function) is may_call

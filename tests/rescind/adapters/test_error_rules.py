@@ -15,26 +15,28 @@ from rescind import undoable_remote
 from rescind._core.adapters._catch_alls import find_catch_alls
 from rescind._core.adapters._declaration import ErrorTypes
 from rescind._core.adapters._declines import (
+    ErrorKind,
     OwnError,
     classify_call_error,
+    describe_call_error,
     describe_for_advice,
     find_statuses,
     format_advice,
-    format_rejected_undo_advice,
     format_stall_advice,
+    is_client_decline,
     is_denial,
     is_inconclusive,
     is_interruption,
     is_lost_response,
     is_own_failure,
     is_timeout,
-    needs_lookup,
+    quotes_lost_response,
 )
 from rescind._core.adapters._remote import find_remote_declaration
 from rescind._core.protocol._remains import read_advice
 from rescind.evidence import REFUSED, Refused, Unproven
 from tests.rescind.adapters.steps.conftest import isolated_declarations  # noqa: F401  (an autouse fixture)
-from tests.rescind.worker.provider import ERRORS, OPTIONS, ModelRetry, RpcError, declare
+from tests.rescind.worker.provider import ERRORS, OPTIONS, ModelRetry, RpcError, TrackerError, declare
 
 
 def chain(*errors: str | BaseException) -> Any:
@@ -294,18 +296,14 @@ def test_failure_to_read_a_response_is_inconclusive_only_with_a_lookup(error: An
 @pytest.mark.parametrize(
     ("step", "error", "nothing_happened", "try_again"),
     [
-        # A lookup by key decides about a lost response under a catch-all, and the list about its retries.
-        ("undoable +lookup_by_key +rejects_http", "http_504", False, False),
-        ("undoable +lookup_by_key +refuses_http", "read_timeout", False, True),
-        ("undoable +lookup_by_key +rejects_http +http", "http_504", False, False),
-        ("undoable +lookup_by_key +rejects_http +aws", "http_504", False, False),
+        # A listed class that carries a lost response leaves the outcome unknown, and the list decides about retries.
+        ("undoable +lookup_by_key +rejects_sdk", "sdk_504", False, False),
+        ("undoable -lookup_by_key +refuses_sdk", "sdk_502", False, True),
+        ("undoable -lookup +rejects_sdk +http", "sdk_504", False, False),
         # Otherwise the list is believed.
-        ("undoable +lookup_by_key +rejects_http", "http_402", True, False),
-        ("undoable +lookup_by_key +rejects_http", "unsent", True, False),
-        ("undoable +lookup_by_key +rejects_all", "declined_504", True, False),
-        ("undoable -lookup_by_key +rejects_http", "http_504", True, False),
-        ("undoable -lookup +rejects_http", "http_504", True, False),
-        ("undoable +lookup_by_key +rejects_name +http", "model_404", True, False),
+        ("undoable +lookup_by_key +rejects_sdk", "sdk_422", True, False),
+        ("undoable -lookup +rejects_offline", "issuer_offline", True, False),
+        ("undoable +lookup_by_key +rejected", "declined_504", True, False),
         # A classifier sees the cause of an answer to the model, but a lookup has the last word.
         ("undoable -lookup +http", "model_404", True, False),
         ("tool -lookup +http", "model_404", True, False),
@@ -324,7 +322,7 @@ def test_declaration_classifies_a_calls_error(
     ("step", "error"),
     [
         pytest.param("tool", "http_402", id="nothing is declared"),
-        pytest.param("undoable +rejects_http", "model_404", id="a list does not see the cause"),
+        pytest.param("undoable +rejects_sdk", "model_422", id="a list does not see the cause"),
         pytest.param("undoable +aws", "model_404", id="the classifier is another client's"),
         pytest.param("undoable +http", "model_after_404", id="the answer is raised without from"),
         pytest.param("undoable +http", "wrapped_402", id="the wrapper is not for the model"),
@@ -337,9 +335,6 @@ def test_error_stays_unclassified(step: str, error: str) -> None:
 @pytest.mark.parametrize(
     ("listed", "error", "stated"),
     [
-        pytest.param([httpx.HTTPError], ERRORS["http_504"](), Unproven, id="a lost response in a catch-all"),
-        pytest.param(["HTTPError"], chain("HTTPError", TimeoutError()), Unproven, id="as a failure type"),
-        pytest.param([httpx.HTTPError], ERRORS["http_402"](), Refused, id="a decline in a catch-all"),
         pytest.param([httpx.ReadTimeout], ERRORS["read_timeout"](), Refused, id="a specific type"),
         pytest.param(["TrackerError"], ERRORS["sdk_502"](), Unproven, id="a listed class with a 502"),
         pytest.param(["TrackerError"], ERRORS["sdk_503"](), Refused, id="the same with a 503"),
@@ -369,8 +364,8 @@ def test_classifier_is_not_asked_about_a_missing_cause(monkeypatch: pytest.Monke
 
 
 def test_lost_response_needs_no_lookup_if_the_classifier_rules_out_an_effect() -> None:
-    tool = declare("undoable", lookup_by_key=True, rejects_http=True, classify_error=True)
-    error = type("LoginTimeout", (httpx.ReadTimeout, PermissionError), {})("")
+    tool = declare("undoable", rejects_sdk=True, classify_error=True)
+    error = type("LoginFailed", (TrackerError, PermissionError), {})(504)
     assert classify_call_error(tool, error).nothing_happened
 
 
@@ -470,18 +465,6 @@ def test_advice_for_a_tool_names_the_error_to_replace() -> None:
     assert "Declined" in format_advice(declare_step("tool"), [final("Declined")])
 
 
-@pytest.mark.parametrize("error", ["http_503", "read_timeout", "no_field"])
-def test_compensation_that_a_catch_all_has_stopped_names_its_replacement(error: str) -> None:
-    advice = read_advice(format_rejected_undo_advice(declare_step("undoable +rejects_all"), ERRORS[error]()))
-    assert "Exception" in advice
-    assert list_options(advice) == "classify_error=http.proves rejected="
-
-
-@pytest.mark.parametrize("error", ["http_402", "declined_504"])
-def test_compensation_that_was_declined_gets_no_advice(error: str) -> None:
-    assert format_rejected_undo_advice(declare_step("undoable +rejects_all"), ERRORS[error]()) == ""
-
-
 @pytest.mark.parametrize(
     ("error", "options"),
     [
@@ -571,17 +554,32 @@ def test_timeout_needs_a_request_that_was_sent_and_then_abandoned(error, expecte
 
 
 @pytest.mark.parametrize(
-    ("error", "is_required", "is_optional"),
+    ("kind", "errors"),
     [
-        ("read_timeout", True, False),
-        ("http_504", True, True),
-        ("http_503", False, True),
-        ("http_402", False, False),
+        (ErrorKind.SERVER_ERROR, "http_500 http_503 wrapped_500 no_field"),
+        (ErrorKind.CONFLICT, "http_409 exists"),
+        (ErrorKind.DENIAL, "http_401 http_404 sdk_422 unproven_403"),
+        (ErrorKind.OTHER, "http_303 http_408 http_425 http_429 http_502 http_504 lost odd"),
     ],
 )
-def test_catch_all_needs_the_lookup_after_a_lost_response_and_tries_it_after_a_5xx(
-    error, is_required, is_optional
-):
-    tool, raised = declare_step("undoable +rejects_all +lookup_by_key"), ERRORS[error]()
-    assert needs_lookup(tool, raised) is is_required
-    assert needs_lookup(tool, raised, is_optional=True) is is_optional
+def test_error_of_a_call_that_may_have_acted_has_one_kind(kind, errors):
+    assert {describe_call_error(ERRORS[name]()).kind for name in errors.split()} == {kind}
+
+
+def test_timeout_while_handling_a_4xx_is_no_denial():
+    assert describe_call_error(chain(TimeoutError(), ERRORS["http_404"]())).kind is ErrorKind.OTHER
+
+
+def test_other_services_failure_carries_a_lost_response_only_in_its_own_message():
+    gateway = ApplicationError("Server error '504 Gateway Timeout' for url", type="ApiError")
+    assert quotes_lost_response(gateway)
+    assert quotes_lost_response(ApplicationError(str(ERRORS["grpc_deadline"]()), type="_InactiveRpcError"))
+    assert not quotes_lost_response(ApplicationError("Client error '422 Invalid' for url", type="ApiError"))
+    assert not quotes_lost_response(chain("Declined", gateway))
+
+
+@pytest.mark.parametrize(("error", "is_clients"), [("exists", True), ("declined", False), ("sdk_422", False)])
+def test_listed_decline_of_a_function_tool_is_a_clients_only_if_its_class_is(error, is_clients):
+    tool, raised = declare_step("undoable +lookup_by_key"), ERRORS[error]()
+    refusal = ErrorTypes.read("charge", "refused", [type(raised)]).state_evidence(tool, raised)
+    assert is_client_decline(tool, refusal) is is_clients

@@ -43,7 +43,7 @@ CONDITIONS = {  # by the rule's number
             or (d.resumes_partial and f.finding is Finding.PARTIAL_EFFECT)
         )
     ),
-    3: lambda _, f: f.finding is Finding.PARTIAL_EFFECT,
+    3: lambda _, f: f.finding is Finding.PARTIAL_EFFECT or (f.is_denied and f.finding is Finding.OWN_EFFECT),
     4: lambda d, f: (
         d.undo_if_unsure
         and (
@@ -70,7 +70,7 @@ CONDITIONS = {  # by the rule's number
 
 WAITS = {  # when a rule waits for a request that may still arrive
     2: lambda d, _: not d.is_idempotent,
-    3: lambda _, __: True,
+    3: lambda _, f: f.finding is not Finding.OWN_EFFECT,
     4: lambda _, f: f.finding is not Finding.OWN_EFFECT,
     6: lambda _, __: True,
     9: lambda _, __: True,

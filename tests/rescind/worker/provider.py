@@ -71,6 +71,8 @@ class ModelRetry(Exception):
 class EntityAlreadyExistsException(ClientError):
     """Like the class that boto3 generates for IAM."""
 
+    __module__ = "botocore.errorfactory"
+
 
 class TrackerError(Exception):
     """The only class of an SDK that Rescind does not know."""
@@ -117,7 +119,7 @@ ERRORS = {
     "fault_500": lambda: _wrap(_build_http_error(500), "SoapFault"),
     **{
         f"http_{status}": functools.partial(_build_http_error, status)
-        for status in (303, 401, 402, 403, 404, 408, 409, 410, 429, 500, 502, 503, 504, 524)
+        for status in (303, 401, 402, 403, 404, 408, 409, 410, 425, 429, 500, 502, 503, 504, 524)
     },
     **{f"sdk_{status}": functools.partial(TrackerError, status) for status in (409, 422, 500, 502, 503, 504)},
     "issuer_offline": lambda: IssuerOffline(502),
@@ -142,6 +144,7 @@ ERRORS = {
     "read_timeout": lambda: httpx.ReadTimeout(""),
     "unsent": lambda: httpx.ConnectTimeout(""),
     "model_404": lambda: _tell_model(_build_http_error(404)),
+    "model_422": lambda: _tell_model(TrackerError(422)),
     "model_after_404": lambda: _tell_model(_build_http_error(404), link="__context__"),
     "model_timeout": lambda: _tell_model(httpx.ReadTimeout("")),
     "exists": lambda: EntityAlreadyExistsException(
@@ -181,6 +184,20 @@ class Provider:
 current_provider = ContextVar[Provider]("provider")
 
 
+async def _swallow_timeout() -> None:
+    """Run now the timer with which the wrapper limits this function, and catch the cancellation."""
+    [timer] = [
+        each
+        for each in asyncio.get_running_loop()._scheduled
+        if not each.cancelled()
+        and each._context.get(current_provider, None) is current_provider.get()
+        and getattr(each._callback, "__name__", "") == "expire"
+    ]
+    timer._run()
+    with suppress(asyncio.CancelledError):
+        await asyncio.Event().wait()
+
+
 async def answer(function: str) -> str | None:
     provider = current_provider.get()
     if not provider.expected or not provider.expected[0].startswith(f"{function}:"):
@@ -196,6 +213,9 @@ async def answer(function: str) -> str | None:
         with suppress(asyncio.CancelledError):
             await provider.released.get()
         word = "p1"
+    if word.startswith("swallows_"):  # the function's timeout cancels it, and it then gives this answer
+        await _swallow_timeout()
+        word = word.removeprefix("swallows_")
     if word == "thread":  # the function fails, and leaves a thread that runs until `release`
         loop = asyncio.get_running_loop()
         released = asyncio.run_coroutine_threadsafe(provider.released.get(), loop)
@@ -234,15 +254,10 @@ async def refund_with_key(payment: str | None = None) -> Restoration | None:
     return await refund(idempotency_key() if payment == "card" else payment)
 
 
-async def find_with_key(order: str) -> Any:
-    """Name the key without calling it, so that nothing suggests a trial of the baseline."""
-    _ = order, idempotency_key
+async def find_with_key() -> Any:
+    """Name the key, so that `lookup_by_key` can be omitted. Only an answer such as `keyed_p1` reads it."""
+    _ = idempotency_key
     return await find_payment()
-
-
-async def find_card_or_voucher(order: str) -> Any:
-    """Name the key in a branch that never runs."""
-    return await find_payment() if order else idempotency_key()
 
 
 async def find_own_payment() -> Any:
@@ -258,6 +273,7 @@ async def find_payment() -> Any:
         | {
             "false": False,
             "true": True,
+            "record": {"id": "p1", "status": "processing"},
             "whole": Applied(result="p1", partial=False),
             "wrapped": Applied(result="p1"),
         }
@@ -335,9 +351,7 @@ OPTIONS = {
 """The value that `+option` stands for, unless it is True."""
 
 SHORTHANDS = {
-    "rejects_http": {"rejected": [httpx.HTTPError]},
-    "rejects_name": {"rejected": ["HTTPError", "ModelRetry"]},
-    "rejects_all": {"rejected": [Exception, "PermissionError"]},
+    "rejects_exists": {"rejected": [EntityAlreadyExistsException]},
     "refuses_http": {"refused": [httpx.HTTPError]},
     "rejects_offline": {"rejected": [IssuerOffline]},
     "rejects_sdk": {"rejected": [TrackerError, RpcError]},
@@ -353,7 +367,10 @@ DURATIONS = ("timeout", "undo_timeout", "max_provider_delay", "verify_within")
 
 @functools.cache
 def declare(kind: str, *, lookup: bool = True, by_order: bool = False, **words: Any) -> Tool[Any, Any]:
-    """Return a tool with three attempts of an hour each. `by_order` means that its undo does not get the result."""
+    """Return a tool with three attempts of an hour each. `by_order` means that its undo does not get the result.
+
+    An `undoable` step answers each open question with False, unless it is `retired` or its `lookup_names_key`.
+    """
     options = {"retries": Retries(tries=3), "undo_retries": Retries(tries=3)} | {
         name: timedelta(hours=value) if name in DURATIONS else value and OPTIONS.get(name, value)
         for name, value in ({"timeout": 1, "undo_timeout": 1} | words).items()
@@ -378,7 +395,12 @@ def declare(kind: str, *, lookup: bool = True, by_order: bool = False, **words: 
         options |= {"undo_args": None, "risk": Risk.HIGH}
     is_new = options.get("lookup_by_key") and not options.pop("same_lookup", False)
     finder = find_own_payment if is_new else find_payment
-    finder = find_with_key if options.pop("lookup_names_key", False) else finder
-    finder = find_card_or_voucher if options.pop("lookup_may_skip_key", False) else finder
+    if options.pop("lookup_names_key", False):
+        finder = find_with_key
+    elif lookup and not options.get("retired"):
+        options.setdefault("lookup_by_key", False)
+    if not (lookup or options.get("undoes_remainder") or undo is refund_with_key):
+        options.setdefault("undo_idempotent", False)
+    options = {"idempotent": False, "creates": bool(undo) and not lookup} | options
     undoable(scripted_charge, undo=undo, lookup=finder if lookup else None, **options)
     return UNDOABLE_ACTIVITIES.pop("scripted_charge").tool

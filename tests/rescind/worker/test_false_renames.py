@@ -25,7 +25,15 @@ def declare(name: str, hint: Any, **options: Any) -> AnyTool:
     @activity.defn(name=name)
     async def pay(payment: hint) -> None: ...
 
-    return undoable(pay, undo=lambda _: None, undo_args=lambda args, _: [args.payment], **options)
+    return undoable(
+        pay,
+        undo=lambda _: None,
+        undo_args=lambda args, _: [args.payment],
+        idempotent=True,
+        undo_idempotent=True,
+        creates=True,
+        **options,
+    )
 
 
 def model(**fields: Any) -> Any:

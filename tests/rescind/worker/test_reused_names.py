@@ -27,7 +27,14 @@ async def create_bucket(name: str, region: str) -> Any:
 
 def declare(**options: Any) -> Any:
     functions = {"undo": lambda name: name, "lookup": lambda name: name}
-    return undoable(create_bucket, max_provider_delay=timedelta(seconds=60), **functions, **options)
+    return undoable(
+        create_bucket,
+        max_provider_delay=timedelta(seconds=60),
+        idempotent=False,
+        lookup_by_key=False,
+        **functions,
+        **options,
+    )
 
 
 def by_argument(args: Any, _: Any) -> str:

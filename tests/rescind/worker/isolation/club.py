@@ -103,7 +103,15 @@ def define_charge(name: str, **options: Any) -> list[Any]:
     async def refund(payment: str) -> None:
         MEMBERS[payment.removeprefix("payment-")].paid = False
 
-    undoable(charge, undo=refund, undo_args=lambda _, payment: [payment], **options)
+    undoable(
+        charge,
+        undo=refund,
+        undo_args=lambda _, payment: [payment],
+        idempotent=True,
+        undoes_remainder=True,
+        creates=True,
+        **options,
+    )
     return [charge, refund]
 
 
