@@ -128,6 +128,9 @@ def undoable_tool(
         raise ToolRefused(
             function.name, ["providers reject this name; use up to 64 letters, digits, _ and -"]
         )
+    if options.get("retired"):
+        problem = "an agent's calls are always steps; remove retired, and take the tool from the agent alone"
+        raise ToolRefused(function.name, [problem])
     name = name or f"function.{function.name.lower().replace('-', '_').lstrip('_')}"
     refusals = ErrorTypes.read(function.name, "refused", refused)
     undo_function = None if undo is None else _adapt_undo(read_framework_tool(undo, deps))
@@ -224,11 +227,6 @@ def _find_unused_options(
         lookup_limits = () if tool.lookup else ("undo_timeout", "undo_retries")
         for option in filter(options.get, (*_UNDO_OPTIONS, *lookup_limits)):
             yield option, "the tool has no undo. Remove it, or set it on the tool that this one undoes"
-    if options.get("retired"):
-        yield (
-            "retired",
-            "an agent's calls are always steps. Remove the tool from the agent, but not from the plugin",
-        )
     if options["idempotent"] and options.get("repeat", Repeat.DEDUPLICATED) != Repeat.DEDUPLICATED:
         yield "idempotent", "repeat overrides it. Remove one of them"
     if options["deps"] is not None and not any(map(_takes_context, filter(None, functions))):

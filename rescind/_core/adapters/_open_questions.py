@@ -93,6 +93,20 @@ _REMOTE_WRITES = {
 """The call is given by its name, so an example that reads an argument needs `parameters`."""
 
 
+_NEXUS_WRITES = {
+    **{write: example.replace(" idempotent=False", " idempotent=True") for write, example in _WRITES.items()},
+    _GET_OR_CREATE: (
+        '{start}, undo={undo}, lookup="find_by_name", effect_id=lambda args, result: args.input, idempotent=True, '
+        "undo_idempotent=False)"
+    ),
+    f"{_OVERWRITE}, if each attempt returns the same old one, and the undo fails unless the new one is still there": (
+        '{start}, undo={undo}, undo_args=lambda args, old: [[args.input, old]], acts_on=("records/{{name}}",), '
+        "lock=True, detect_conflicts=False, idempotent=True, undo_idempotent=False)"
+    ),
+}
+"""A Nexus operation has one input, and must be idempotent."""
+
+
 def find_write_question(
     declarer: Declarer,
     options: ToolOptions,
@@ -101,13 +115,14 @@ def find_write_question(
     creates: bool,
     has_lookup: bool,
     has_state: bool = False,
+    service: str | None = None,
 ) -> str | None:
     """Ask what the call writes, unless something keeps its undo from removing other people's work.
 
     A lock holds off only other sagas. That is enough for a database step, which reads and writes in one transaction.
     An agent's step is undone long after its call, so a lookup does not protect a resource that people edit meanwhile.
 
-    `names` are the call and its compensation, as the examples should spell them.
+    `names` are the call and its compensation, as the examples should spell them. `service` is a Nexus service.
     """
     if creates or has_state or options.get("detect_conflicts") is False:
         return None
@@ -123,6 +138,9 @@ def find_write_question(
     do, undo = names
     writes = _REMOTE_WRITES if declarer is Declarer.UNDOABLE_REMOTE else _LOCAL_WRITES
     start = f"{declarer.name.lower()}({do}"
+    if service:
+        writes = _NEXUS_WRITES
+        start += f", service={service!r}"
     examples = (
         f"\n      {write}:\n        {example.format(start=start, do=do, undo=undo)}"
         for write, example in writes.items()

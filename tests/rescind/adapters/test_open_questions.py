@@ -292,6 +292,17 @@ def test_example_for_each_kind_of_write_is_accepted(declare: Any, index: int) ->
     assert len(UNDOABLE_ACTIVITIES) + len(REMOTE_DECLARATIONS) == 1
 
 
+@pytest.mark.parametrize("index", range(4))
+def test_example_for_a_nexus_operation_is_accepted(index: int) -> None:
+    eval(list_examples(lambda **options: remote(service="Records", parameters=["input"], **options))[index])
+    assert [each.service for each in REMOTE_DECLARATIONS.values()] == ["Records"]
+
+
+def test_agents_tool_cannot_be_retired_past_the_questions() -> None:
+    with pytest.raises(ToolRefused, match="retired"):
+        undoable_tool(write, undo=erase, retired=True)
+
+
 def test_remote_examples_name_the_arguments_that_they_read() -> None:
     """A remote step's functions first run after its call, so acceptance alone would not show this."""
     *_, get_or_create, overwrite = list_examples(remote)

@@ -209,7 +209,6 @@ IRREVERSIBLE = {"undo": None, "undo_args": None, "risk": Risk.HIGH}
         ({"undoes_remainder": True, **IRREVERSIBLE}, ["undoes_remainder"]),
         ({"undo_timeout": timedelta(1), **IRREVERSIBLE}, ["undo_timeout"]),
         ({"undo_timeout": timedelta(1), "lookup": lambda day: None, **IRREVERSIBLE}, []),
-        ({"retired": True}, ["retired"]),
         ({"idempotent": True, "repeat": Repeat.NEVER}, ["idempotent"]),
         ({"deps": "client"}, ["deps"]),
         ({"deps": "client", "lookup": with_deps}, []),

@@ -15,6 +15,7 @@ from rescind._core.protocol._undo_rules import (
     decide_undo,
     grade_undo,
     has_overruled_lookup,
+    has_refuted_guess,
     is_blind_repeat,
     is_unguarded_repeat,
     is_unrepeated,
@@ -55,6 +56,9 @@ WORDS = {
     "lost_with_key": {"unknown_undo": UnknownCompensation(names_key=True, has_read_key=True)},
     "lost_before_key": {"unknown_undo": UnknownCompensation(names_key=True)},
     "lost_with_helpers_key": {"unknown_undo": UnknownCompensation(names_key=False, has_read_key=True)},
+    "by_key": {"now": Baseline(lookup="absent", is_keyed=True, checksum="guessed")},
+    "by_arguments": {"now": Baseline(lookup="absent", is_keyed=False, checksum="guessed")},
+    "by_new_code": {"now": Baseline(lookup="absent", is_keyed=False, checksum="new")},
     "lost_without_key": {"unknown_undo": UnknownCompensation(names_key=False)},
     "lost_in_two_versions": {"unknown_undo": UnknownCompensation(names_key=True, was_changed=True)},
     "allowed": {"unknown_undo": UnknownCompensation(seconds_ago=10, is_retry_allowed=True)},
@@ -84,6 +88,7 @@ def build_facts(words: str) -> UndoFacts:
                 was_seen=given.get("was_seen", False),
                 may_be_repeated=given.pop("may_be_repeated", False),
                 was_blind=given.pop("was_blind", False),
+                was_found_without_key=given.pop("was_found_without_key", False),
                 at=datetime.now(UTC),
             )
     stored = StepFacts(**{name: given.pop(name) for name in StepFacts.model_fields.keys() & given.keys()})
@@ -497,3 +502,21 @@ def test_repeat_that_its_key_did_not_guard_alerts(words: str, alerts: bool) -> N
 )
 def test_compensation_that_an_earlier_lookup_might_have_prevented_alerts(words: str, alerts: bool) -> None:
     assert has_overruled_lookup(build_facts(f"misses_blindly {words}")) is alerts
+
+
+@pytest.mark.parametrize(
+    ("words", "alerts"),
+    [
+        ("misses by_arguments exact was_found_without_key", True),
+        ("misses by_key exact was_found_without_key", False),
+        ("misses by_new_code exact was_found_without_key", False),
+        ("fails exact was_found_without_key", False),
+        ("misses by_arguments exact", False),
+        ("misses by_arguments", False),
+        ("misses by_arguments nothing was_found_without_key", False),
+        ("misses by_arguments exact was_found_without_key is_explicit", False),
+        ("misses by_arguments exact was_found_without_key is_confirmed", False),
+    ],
+)
+def test_undo_without_a_baseline_alerts_if_the_lookup_never_read_its_key(words: str, alerts: bool) -> None:
+    assert has_refuted_guess(build_facts(words), "guessed") is alerts
