@@ -78,7 +78,7 @@ CHECKED_BY = {
     "docs/test_learning_path.py::test_sale_passes_check_saga": {
         "first-saga": "steps.py tickets.py:SellTicket"
     },
-    "rescind/testing/test_catch_all_warning.py::test_report_warns_until_the_classifier_replaces_the_catch_all": {
+    "rescind/testing/test_http_checkout.py::test_step_with_a_classifier_passes_without_a_warning": {
         "first-saga": "http_checkout.py:PayOverHttp"
     },
     "rescind/http_errors/test_mistakes.py::test_correct_step_passes_and_adds_no_point": {
@@ -132,7 +132,10 @@ from temporalio import workflow
 from rescind import Saga, undoable_remote
 import checkout
 
-undoable_remote("book", service="Shipping", undo="cancel", creates=True, idempotent=True, undo_idempotent=True, refused=["NoCourier"])
+undoable_remote(
+    "book", service="Shipping", undo="cancel", creates=True, idempotent=True, undo_idempotent=True,
+    refused=["NoCourier"]
+)
 
 @workflow.defn
 class ChargeAndShip:
