@@ -17,8 +17,10 @@ CHECKOUT = Path(__file__).resolve().parents[1]
 
 @contextmanager
 def extract_revision(revision: str) -> Generator[Path]:
-    """Yield a temporary folder with a revision's `rescind` package, which a process that starts there imports."""
-    archive = subprocess.check_output(["git", "archive", revision, "--", "rescind"], cwd=CHECKOUT)
+    """Yield a temporary folder with a revision's packages, which a process that starts there imports."""
+    archive = subprocess.check_output(
+        ["git", "archive", revision, "--", "rescind", "rescind_dev"], cwd=CHECKOUT
+    )
     with tempfile.TemporaryDirectory(prefix="release-") as folder:
         subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
         yield Path(folder)
