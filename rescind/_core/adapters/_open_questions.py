@@ -37,8 +37,8 @@ IDEMPOTENT_QUESTION = (
 
 UNDO_IDEMPOTENT_QUESTION = (
     "say whether the undo can be repeated after a lost response: pass undoes_remainder=True if it undoes only what is "
-    "left, like a delete by ID, or undo_idempotent=True if the provider ignores a repeat, for example by its key. "
-    "Otherwise pass undo_idempotent=False, and an operator decides"
+    "left, like a delete by an ID that is never used again, or undo_idempotent=True if the provider ignores a repeat, "
+    "for example by its key. Otherwise pass undo_idempotent=False, and an operator decides"
 )
 
 REMOTE_UNDO_IDEMPOTENT_QUESTION = (
@@ -65,8 +65,10 @@ _WRITES = {
 }
 """Each `False` is safe for any provider, so an example can be copied as it is."""
 
-_GET_OR_CREATE = "a record that may already exist, as with get-or-create"
-_OVERWRITE = "a value that is overwritten"
+_GET_OR_CREATE = (
+    "a record that it creates only if it is missing, and otherwise leaves unchanged (get-or-create)"
+)
+_OVERWRITE = "a value that it overwrites, as a setter, a PUT or an upsert does"
 
 _LOCAL_WRITES = {
     **_WRITES,
@@ -74,7 +76,7 @@ _LOCAL_WRITES = {
         "{start}, undo={undo}, lookup=find_by_name, lookup_by_key=False, effect_id=lambda args, result: args.name, "
         "idempotent=True)"
     ),
-    _OVERWRITE: (
+    f"{_OVERWRITE}. If it can be missing, let state return None, and write an undo that then deletes it": (
         '{start}, undo={do}, state=read_value, restores="value", acts_on=("records/{{name}}",), idempotent=True)'
     ),
 }

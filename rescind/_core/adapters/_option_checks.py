@@ -62,6 +62,8 @@ def _find_undo_problems(args: Sequence[object], options: Mapping[str, object]) -
         yield "this is not a decorator; after defining the activity, pass it as the first argument"
     elif len(args) > 1:
         yield "only the activity is positional; pass its compensation as undo=..."
+    elif "undo" not in options and options.get("restores"):
+        yield "undo is missing; to write the old value back, pass the activity itself as undo=..."
     elif "undo" not in options:
         yield _NO_UNDO_MESSAGE
     elif options["undo"] is None:
