@@ -59,7 +59,18 @@ def parse_yaml(text: str) -> JsonValue:
     if not builder.documents:
         raise Unreadable("the input is empty")
     builder.reject_unused_anchors()
+    if builder.swallowing_line and not _is_written_by_pyyaml(text):
+        raise Unreadable(
+            f"line {builder.swallowing_line}: YAML joins this line with the next, which would become part of the SQL "
+            "comment after '--'. Start the value with '|' to keep its lines"
+        )
     return builder.document
+
+
+def _is_written_by_pyyaml(text: str) -> bool:
+    """Return whether PyYAML would write exactly this text, so that its line breaks only wrap long lines."""
+    events = list(_iter_yaml_events(text))
+    return any(yaml.emit(events, allow_unicode=is_allowed) == text for is_allowed in (False, True))
 
 
 def tokenize_yaml(text: str) -> Iterator[Token]:
@@ -164,6 +175,7 @@ class _JsonValueBuilder:
         self.document: JsonValue = None
         self.documents = 0
         self._lines = lines
+        self.swallowing_line: int | None = None  # the first whose SQL comment runs on into the next line
         self._stack: list[_PartialCollection] = []
         self._anchors: dict[str, tuple[JsonValue, int]] = {}
         self._unused_anchors: dict[str, int] = {}
@@ -207,7 +219,7 @@ class _JsonValueBuilder:
         value = _parse_scalar(event, line)
         if not event.style and (value is None or isinstance(value, str)):
             self._reject_accidental_comment(event)
-        self._reject_folded_comment(event)
+        self._note_folded_comment(event)
         if event.anchor:
             self._anchored_scalars[event.anchor] = event
         self._define_anchor(event.anchor, value, start_size)
@@ -227,7 +239,7 @@ class _JsonValueBuilder:
                 "quote the value; otherwise add a space after the '#'"
             )
 
-    def _reject_folded_comment(self, event: yaml.ScalarEvent) -> None:
+    def _note_folded_comment(self, event: yaml.ScalarEvent) -> None:
         if not self._stack or self._stack[-1].key not in SQL_FIELDS:
             return
         start = event.start_mark
@@ -236,11 +248,8 @@ class _JsonValueBuilder:
             return
         first, *middle, last = [*self._lines[start.line : end.line + 1], ""][: end.line + 1 - start.line]
         index = find_swallowing_comment([first[start.column :], *middle, last[: end.column]], event.style)
-        if index is not None:
-            raise Unreadable(
-                f"line {start.line + index + 1}: YAML joins this line with the next, which would become part of the "
-                "SQL comment after '--'. Start the value with '|' to keep its lines"
-            )
+        if index is not None and self.swallowing_line is None:
+            self.swallowing_line = start.line + index + 1
 
     def _handle_alias(self, anchor: str | None, line: int) -> None:
         if anchor not in self._anchors:
@@ -256,7 +265,7 @@ class _JsonValueBuilder:
             self._set_key(value, line)
         else:
             if isinstance(value, str):
-                self._reject_folded_comment(self._anchored_scalars[anchor])
+                self._note_folded_comment(self._anchored_scalars[anchor])
             self._add_value(value, line)
 
     def _start_collection(

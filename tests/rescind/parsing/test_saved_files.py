@@ -4,6 +4,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+import yaml
 
 from rescind._core.encryption._config import EncryptionConfig
 from rescind.mcp.declarations import DeclarationError
@@ -76,6 +77,7 @@ def test_setting_from_a_file_with_crlf(monkeypatch: pytest.MonkeyPatch) -> None:
         ">\n  UPDATE a SET b = 'x\n  y' -- it's one\n  WHERE c = 2",
         "UPDATE a SET b = 1 -- only one\n  WHERE c = 2",
         '"DELETE FROM a -- only one\n  WHERE c = 2"',
+        '"DELETE FROM a -- only \\\n  one\n  WHERE c = 2"',
         "'DELETE FROM a -- only one\n  WHERE c = ''2'''",
     ],
 )
@@ -97,6 +99,21 @@ def test_sql_comment_that_would_swallow_a_line_is_rejected(value: str) -> None:
 )
 def test_double_hyphen_that_swallows_nothing_is_accepted(value: str) -> None:
     assert parse_document(f"up: {value}\ndown: x\n").plain
+
+
+@pytest.mark.parametrize("width", [20, 47, 80])
+def test_sql_that_pyyaml_has_wrapped_is_read_unchanged(width: int) -> None:
+    comment = "-- Keep the orders of customers who have left, because the accountants need them for years"
+    migration = {"up": f"{comment}\nALTER TABLE a\n\tADD b text; {comment}\nSELECT 1;\n", "down": "x"}
+    assert parse_document(yaml.safe_dump(migration, width=width)).plain == migration
+
+
+@pytest.mark.parametrize("allow_unicode", [False, True])
+def test_sql_that_pyyaml_has_wrapped_without_a_backslash_is_read_unchanged(allow_unicode: bool) -> None:
+    comment = "-- Keep the orders of customers who have left, because the accountants need them for years"
+    for up in (f"{comment}\nALTER TABLE a ADD b text;\n", f"SELECT 1; {comment}"):
+        plan = {"steps": [{"name": "café", "up": up}]}
+        assert parse_document(yaml.safe_dump(plan, allow_unicode=allow_unicode)).plain == plan
 
 
 def test_folded_text_is_rejected_only_in_a_sql_field() -> None:
