@@ -8,9 +8,10 @@ from typing import TypeVar
 
 import typer
 from pydantic import BaseModel, JsonValue, ValidationError
-from pydantic_core import ErrorDetails
+from pydantic_core import ErrorDetails, to_json
 
 from rescind._core.protocol._formatting import escape_control_characters
+from rescind._core.protocol._payloads import MAX_PAYLOAD_BYTES
 from rescind._operator._errors import ExitCode, Stopped
 from rescind.parsing import Document, Unreadable, read_document
 from rescind.parsing._error_messages import explain_validation_error
@@ -87,15 +88,20 @@ def validate_input(data: JsonValue, model: type[ModelT], *, source: str, documen
     typed = TypedInput(document)
     try:
         reject_lone_surrogates(data)
+        if (size := len(to_json(data))) > MAX_PAYLOAD_BYTES:
+            raise Unreadable(
+                f"the input has {size} bytes, and the limit is {MAX_PAYLOAD_BYTES}. Split it, or pass a reference to "
+                "the data"
+            )
+        if errors := _find_early_errors(data, model, typed):
+            problems = _format_input_errors(model, errors, typed, document)
+            raise _build_bad_input_error(f"{source} is invalid:\n{problems}\n  … and more")
         instance = typed.validate(model, data)
     except Unreadable as error:
         raise _build_bad_input_error(f"{source}: {error}.") from None
     except ValidationError as error:
         errors = error.errors(include_url=False)
-        problems = "\n".join(
-            f"  - {_format_input_error(model, typed.quote(detail, detail['loc']), document)}"
-            for detail in errors[:_MAX_ERRORS_PRINTED]
-        )
+        problems = _format_input_errors(model, errors, typed, document)
         omitted = len(errors) - _MAX_ERRORS_PRINTED
         more = f"\n  … and {omitted} more" if omitted > 0 else ""
         raise _build_bad_input_error(f"{source} is invalid:\n{problems}{more}") from None
@@ -104,6 +110,42 @@ def validate_input(data: JsonValue, model: type[ModelT], *, source: str, documen
         text = escape_control_characters(placeholder.written)
         typer.echo(f"Note: {field} contains {text}, which is used literally, not substituted.", err=True)
     return instance
+
+
+def _find_early_errors(data: JsonValue, model: type[BaseModel], typed: TypedInput) -> list[ErrorDetails]:
+    """Return the errors in the first items of long lists, if there are already more than can be printed.
+
+    Each error takes about a kilobyte, so those of 100,000 wrong items could exhaust the memory. The lists are therefore
+    validated at growing lengths. An error that is not about an item may come from the missing rest, and does not count.
+    """
+    length = _MAX_ERRORS_PRINTED * 2
+    while (start := _shorten_lists(data, length)) != data:
+        try:
+            typed.validate(model, start)
+        except ValidationError as error:
+            details = error.errors(include_url=False)
+            errors = [detail for detail in details if any(isinstance(part, int) for part in detail["loc"])]
+            if len(errors) > _MAX_ERRORS_PRINTED:
+                return errors
+        length *= 4
+    return []
+
+
+def _shorten_lists(data: JsonValue, length: int) -> JsonValue:
+    if isinstance(data, dict):
+        return {name: _shorten_lists(value, length) for name, value in data.items()}
+    if isinstance(data, list):
+        return [_shorten_lists(item, length) for item in data[:length]]
+    return data
+
+
+def _format_input_errors(
+    model: type[BaseModel], errors: list[ErrorDetails], typed: TypedInput, document: Document | None
+) -> str:
+    return "\n".join(
+        f"  - {_format_input_error(model, typed.quote(detail, detail['loc']), document)}"
+        for detail in errors[:_MAX_ERRORS_PRINTED]
+    )
 
 
 def _format_input_error(model: type[BaseModel], error: ErrorDetails, document: Document | None) -> str:

@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 
 from pydantic import AfterValidator, Field, ValidationError, model_validator
 
-from rescind._core.contract._errors import format_validation_errors
+from rescind._core.contract._errors import format_validation_errors, truncate_text
 from rescind._core.contract._models import FrozenModel
 from rescind._core.identity._errors import PolicyError, ProofRejected
 from rescind._core.identity._toml import parse_toml
@@ -24,6 +24,7 @@ from rescind._core.identity._tool_patterns import require_matchable_pattern
 from rescind._core.protocol._input_files import read_text_file
 from rescind._core.protocol._operator_input import OperatorName
 
+_MAX_PROBLEMS = 10
 _POLICY_VARIABLE = "RESCIND_OPERATORS"
 
 
@@ -156,7 +157,10 @@ class OperatorPolicy(FrozenModel, extra="forbid"):
         try:
             return cls.model_validate(parse_toml(read_text_file(Path(source).expanduser())))
         except ValidationError as error:
-            problem = "; ".join(format_validation_errors(error, "policy"))
+            problems = format_validation_errors(error, "policy")
+            problem = "; ".join(truncate_text(each, 300) for each in problems[:_MAX_PROBLEMS])
+            if len(problems) > _MAX_PROBLEMS:
+                problem += f"; and {len(problems) - _MAX_PROBLEMS} more"
         except (ValueError, RuntimeError) as error:  # `~name` of an unknown user raises RuntimeError
             problem = str(error)
         raise PolicyError(

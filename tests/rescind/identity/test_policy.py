@@ -70,6 +70,13 @@ def test_invalid_policy_file_raises_policy_error(tmp_path: Path, text: str, prob
         OperatorPolicy.load(path)
 
 
+def test_error_of_a_policy_with_many_mistakes_is_short(tmp_path: Path) -> None:
+    (path := tmp_path / "operators.toml").write_text("".join(f"key{n} = 1\n" for n in range(5000)))
+    with pytest.raises(PolicyError, match="4990 more") as raised:
+        OperatorPolicy.load(path)
+    assert len(str(raised.value)) < 2000
+
+
 @pytest.mark.parametrize(
     "pattern",
     [
