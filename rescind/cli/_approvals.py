@@ -29,6 +29,7 @@ from rescind._core.protocol._formatting import (
     quote_text,
 )
 from rescind._core.protocol._keys import parse_saga_id
+from rescind._core.temporal_reads._workflow_status import is_workflow_open
 from rescind._operator._connection import Server, ServerConnector
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import find_saga, get_short_name, is_named, open_ledger
@@ -311,10 +312,12 @@ async def _confirm_changed_request(approval: OpenGate, command: str) -> None:
 
 async def _wait_for_decided_step(server: Server, dsn: str | None, approval: OpenGate) -> None:
     """Wait until the workflow has closed or needs another decision, because its worker stops with this command."""
-    handle = server.client.get_workflow_handle(get_approval_workflow_id(approval))
+    workflow_id = get_approval_workflow_id(approval)
     with suppress(RPCError):  # the decision stands, and the next worker acts on it
         async with open_ledger(dsn) as ledger:
-            while (await handle.describe()).close_time is None and not await ledger.gates(approval.saga, 1):  # noqa: ASYNC110  (another process runs it)
+            while await is_workflow_open(server.client, workflow_id):
+                if await ledger.gates(approval.saga, 1):
+                    return
                 await asyncio.sleep(_STEP_POLL_SECONDS)
 
 

@@ -8,7 +8,12 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 from temporalio import activity
-from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest
+from temporalio.api.common.v1 import WorkflowExecution
+from temporalio.api.workflowservice.v1 import (
+    DescribeNamespaceRequest,
+    DescribeWorkflowExecutionRequest,
+    DescribeWorkflowExecutionResponse,
+)
 from temporalio.client import Client
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
@@ -40,6 +45,12 @@ class Connection:
     client: Client
     ledger: Ledger
     namespace_id: str
+
+    async def describe(self, workflow_id: str) -> DescribeWorkflowExecutionResponse:
+        """Describe a workflow. Unlike the SDK's method, this works for a status that the SDK does not know."""
+        execution = WorkflowExecution(workflow_id=workflow_id)
+        request = DescribeWorkflowExecutionRequest(namespace=self.client.namespace, execution=execution)
+        return await self.client.workflow_service.describe_workflow_execution(request, retry=True)
 
 
 @activity.defn(name="rescind.mcp_keep_polling")

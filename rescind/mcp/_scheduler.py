@@ -178,10 +178,9 @@ class Scheduler:
         if not (workflow_id := _read_text(self._undo_file)):
             return
         client = connection.client
-        handle = connection.client.get_workflow_handle(workflow_id)
         with _ignore_not_found():
             # The workflow's own activities only read, and one that died with the proxy would take minutes to time out.
-            for pending in (await handle.describe()).raw_description.pending_activities:
+            for pending in (await connection.describe(workflow_id)).pending_activities:
                 with suppress(RPCError):
                     await client.get_async_activity_handle(
                         workflow_id=workflow_id, run_id=None, activity_id=pending.activity_id

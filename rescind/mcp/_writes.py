@@ -196,7 +196,7 @@ class WriteRunner:
             return None
         handle = connection.client.get_workflow_handle(self._recorder.prefix + change, result_type=JsonObject)
         try:
-            await handle.describe()
+            await connection.describe(handle.id)
         except RPCError as error:
             if error.status is not RPCStatusCode.NOT_FOUND:
                 raise
