@@ -17,7 +17,8 @@ To add a program, copy `programs/tickets.py`. The trial finds the new file and i
    a worker, so give the activities and workflows names of their own.
 2. Write the workflow by hand and with a `Saga`. Its first argument is the order's ID. The module must also run on the
    last release.
-3. Write what a user would declare at first, and what the manual advises.
+3. Write what a user would declare at first, and what the manual advises. Pass the keywords that old releases lack
+   through `new_keywords`.
 4. In `PROGRAM`, give a story that completes and one that rolls back, the writes that the provider declines, and the
    right books.
 

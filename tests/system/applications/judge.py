@@ -5,7 +5,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, get_args
 
-from tests.support.exemptions import Exemption
 from tests.system.applications.program import Books, Declarations, load_program
 
 Verdict = Literal["right", "right, alerted", "wrong, alerted", "blind repeat", "wrong", "hangs"]
@@ -76,10 +75,8 @@ class Comparison:
             return "wrong"
         if run.has_right_books:
             return "right"
-        is_blind = run.has_blind_repeat and run.counts == self.by_hand.counts
-        if is_blind and run is self.current:
-            Exemption.BLIND_CALL.excuse((self.declarations, run.order))
-        return "blind repeat" if is_blind else "wrong"
+        is_as_by_hand = run.has_blind_repeat and run.counts == self.by_hand.counts
+        return "blind repeat" if is_as_by_hand and run is not self.current else "wrong"
 
     def __repr__(self) -> str:
         runs = {"by hand": self.by_hand, "released": self.released, "current": self.current}

@@ -11,7 +11,6 @@ from temporalio.client import Client
 
 from rescind import undoable
 from tests.compat.released.workers import LEDGER_VERSIONS
-from tests.support.exemptions import count_exemptions
 from tests.system.applications.judge import Case, Comparison, format_table
 from tests.system.applications.program import list_programs, load_program
 from tests.system.applications.provider import FAULTS
@@ -31,7 +30,7 @@ FAULTS_OF_0_6 = {
 }
 EAGER_FAULT_OF_0_6 = Case("rental", "licence expired")
 
-# Two known limits of the first declarations. Their runs must alert, and the report explains them.
+# Three known limits of the first declarations. Their runs must alert, and the report explains them.
 PARTIAL_WORK_IS_ADOPTED = {
     *(Case("rental", "licence expired", "POST checks #1", fault) for fault in FAULTS),
     *(
@@ -42,6 +41,15 @@ PARTIAL_WORK_IS_ADOPTED = {
 """After an unknown outcome, a lookup that reports half of the work as all of it outranks the retry's final error."""
 LATE_HALF_IS_NOT_REPEATED = {Case("trip", "sold out", "POST cancellations #1", "late arrival")}
 """The cancellation arrives during the wait before a repeat, so its refund needs an operator. 0.6.0 did not wait."""
+LOST_REQUEST_IS_NOT_REPEATED = {
+    Case("points", "redeemed", "POST debits #1", "503 before"),
+    Case("points", "reward gone", "POST credits #1", "503 before"),
+}
+"""Without a key or a lookup, a request that did nothing looks like one that worked. A blind retry is right by luck."""
+BLIND_REPEATS_OF_0_11 = {
+    Case("points", "redeemed", "POST debits #1", "lost response"),
+    Case("points", "reward gone", "POST credits #1", "lost response"),
+}
 
 
 def is_among(limit: set[Case], comparison: Comparison) -> bool:
@@ -52,7 +60,8 @@ def draw_sample(cases: list[Case]) -> list[Case]:
     drawn = random.Random(int(os.environ.get("RESCIND_SEED", "1"))).sample(
         cases, min(SAMPLE_SIZE, len(cases))
     )
-    return [*FAULTS_OF_0_6.values(), *LATE_HALF_IS_NOT_REPEATED, min(PARTIAL_WORK_IS_ADOPTED), *drawn]
+    limits = [*LATE_HALF_IS_NOT_REPEATED, *LOST_REQUEST_IS_NOT_REPEATED, min(PARTIAL_WORK_IS_ADOPTED)]
+    return [*FAULTS_OF_0_6.values(), *BLIND_REPEATS_OF_0_11, *limits, *drawn]
 
 
 @pytest.fixture(
@@ -95,15 +104,17 @@ def test_every_fault_was_injected(comparisons: list[Comparison]) -> None:
     )
 
 
-@count_exemptions("program runs")
 def test_no_run_hangs_or_has_wrong_books_without_an_alert(comparisons: list[Comparison]) -> None:
     assert_none(each for each in comparisons if each.judge(each.current) in ("wrong", "hangs"))
 
 
 def test_books_that_were_right_on_the_last_release_are_right(comparisons: list[Comparison]) -> None:
-    """Neither an alert nor a blind repeat is an excuse here."""
+    """An alert is an excuse only where that release has repeated a request on a guess."""
     assert_none(
-        each for each in comparisons if each.released.has_right_books and not each.current.has_right_books
+        each
+        for each in comparisons
+        if each.released.has_right_books and not each.current.has_right_books
+        if not is_among(LOST_REQUEST_IS_NOT_REPEATED, each)
     )
 
 
@@ -113,6 +124,11 @@ def test_known_limits_are_no_better_or_worse_than_reported(comparisons: list[Com
         each
         for each in comparisons
         if is_among(limits, each) and each.judge(each.current) != "wrong, alerted"
+    )
+    assert_none(
+        each
+        for each in comparisons
+        if is_among(LOST_REQUEST_IS_NOT_REPEATED, each) and not each.current.alerts
     )
 
 
@@ -124,10 +140,8 @@ def test_manual_needs_no_operator_where_the_hand_written_saga_is_right(compariso
     )
 
 
-def test_manual_repeats_nothing_blindly(comparisons: list[Comparison]) -> None:
-    assert_none(
-        each for each in comparisons if each.declarations == "manual" and each.current.has_blind_repeat
-    )
+def test_no_request_is_repeated_blindly(comparisons: list[Comparison]) -> None:
+    assert_none(each for each in comparisons if each.current.has_blind_repeat)
 
 
 def test_order_that_the_hand_written_saga_completes_is_not_rolled_back(comparisons: list[Comparison]) -> None:
@@ -135,6 +149,7 @@ def test_order_that_the_hand_written_saga_completes_is_not_rolled_back(compariso
         each
         for each in comparisons
         if each.by_hand.has_completed and each.by_hand.has_right_books and not each.current.has_completed
+        if not is_among(LOST_REQUEST_IS_NOT_REPEATED, each)
     )
 
 

@@ -7,6 +7,7 @@ from temporalio import activity
 
 from rescind import Risk, idempotency_key, undo_reason, undoable
 from rescind.agents import Limits
+from tests.compat.keywords import new_keywords
 from tests.system.applications.program import Declined, find, post
 
 
@@ -66,9 +67,11 @@ _IRREVERSIBLE = {"undo": None, "risk": Risk.HIGH, "idempotent": True, **_PROVIDE
 
 EMAIL = undoable(email, **_IRREVERSIBLE)
 TOOLS = [
-    undoable(charge, undo=refund, lookup=find_charge, idempotent=True, **_PROVIDER),
-    undoable(book, undo=cancel, lookup=find_booking, idempotent=True, **_PROVIDER),
-    undoable(wire, undo=cancel, idempotent=False, **_PROVIDER),
+    undoable(charge, undo=refund, lookup=find_charge, lookup_by_key=True, idempotent=True, **_PROVIDER),
+    undoable(book, undo=cancel, lookup=find_booking, lookup_by_key=True, idempotent=True, **_PROVIDER),
+    undoable(
+        wire, undo=cancel, idempotent=False, **new_keywords(creates=True, undo_idempotent=True), **_PROVIDER
+    ),
     undoable(refund, **_IRREVERSIBLE),
     undoable(message, **_IRREVERSIBLE),
     EMAIL,

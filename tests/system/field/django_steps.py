@@ -75,10 +75,10 @@ def restore_quota(db, user: str, seats: int, old: int | None) -> None:
 STEPS = [
     undoable_transaction(connection, do, undo=undo, activity_name=PREFIX + do.__name__, **options)
     for do, undo, options in [
-        (create_user, delete_user, {}),
+        (create_user, delete_user, {"detect_conflicts": False}),
         (set_plan, restore_plan, {"acts_on": ("plans/{user}",), "lock": True}),
-        (debit, credit, {}),
-        (redeem_voucher, restore_voucher, {"rejected": [NoSuchVoucher]}),
+        (debit, credit, {"detect_conflicts": False}),
+        (redeem_voucher, restore_voucher, {"rejected": [NoSuchVoucher], "detect_conflicts": False}),
         (set_quota, restore_quota, {"acts_on": ("quotas/{user}",), "lock": True}),
     ]
 ]

@@ -97,6 +97,7 @@ def declare_set_member(name: str, client: redis.Redis, **options: Any) -> list[A
         enable_feature,
         undo=disable_feature,
         lookup=find_feature,
+        lookup_by_key=False,
         idempotent=True,
         effect_id=lambda args, _: args.user,
         **options,
@@ -178,10 +179,13 @@ def declare_setter(name: str, client: redis.Redis, *, stores_old_value: bool, **
             raise Conflict("the plan has changed")
         client.set(f"plan:{user}", old)
 
+    if stores_old_value:
+        options |= {"lookup": find_plan, "lookup_by_key": False}
+    else:  # the compensation checks for conflicts itself, and accepts the old value
+        options |= {"detect_conflicts": False, "undo_idempotent": True}
     undoable(
         set_plan,
         undo=restore_plan,
-        lookup=find_plan if stores_old_value else None,
         idempotent=stores_old_value,
         acts_on=("plans/{user}",),
         lock=True,

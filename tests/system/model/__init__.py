@@ -8,12 +8,12 @@ timed out and retried. After recovery, it checks that:
 - nothing was applied twice, dependent steps were undone in reverse order, and other parties' data is intact;
 - nothing was undone after a final commit or while an operator had to decide, and a reset of a sealed saga got its
   stored results;
-- a provider without keys refunded once, unless no lookup can see the effect and the step's report notes the repeat;
+- a provider without keys refunded at most once, also without a lookup and for manual work;
 - a rollback from outside the block that passed an undeclared call, or a commit on a refunded payment, sent an alert,
   and no such alert came without a cause, or came again without naming a further call;
 - a compensation that never returned and was not repeated, or a block's rollback after its final commit, sent exactly
   one alert;
-- a second refund of manual work sent exactly one alert;
+- a step that was kept on its lookup's word alerted after several lost responses, and not after one;
 - no saga committed or made its next step while an effect that it needs was pending;
 - every workflow closed, and its result agrees with the provider and the ledger.
 

@@ -45,12 +45,12 @@ from tests.system.model.oracle import (
 from tests.system.model.provider import Provider, ProviderCall
 from tests.system.model.reference_model import (
     FINAL_STATES,
+    check_adoptions,
     check_unguarded_repeats,
     check_unrepeated_undos,
     compare_outcome,
     compare_rows,
     find_unlisted_calls,
-    find_unnoted_repeats,
     has_unresolved_step,
 )
 from tests.system.model.scenarios import (
@@ -65,7 +65,7 @@ from tests.system.model.scenarios import (
     has_run_out_of_time,
 )
 from tests.system.model.simulated_operator import Operator
-from tests.system.step_notices import UNGUARDED_REPEAT, UNREPEATED_UNDO, wait_for_step_notices
+from tests.system.step_notices import ADOPTIONS, UNGUARDED_REPEAT, UNREPEATED_UNDO, wait_for_step_notices
 
 STALL_SECONDS = 150
 """How long a scenario may go without an entry in the provider's log."""
@@ -186,7 +186,7 @@ class Driver:
         for saga in self.scenario.sagas:
             saga_id = self._saga_ids.get(saga.name)  # a retry may never have started
             view = await self._servers.fetch_saga(saga_id) if saga_id else None
-            await self._audit_undo_alerts(view)
+            await self._audit_step_alerts(view)
             state, rows = (view.state, view.effects) if view else (None, ())
             outcome = self.observations[saga.name].outcome
             found = [*compare_rows(self.provider, saga, rows, state), *compare_outcome(outcome, state)]
@@ -204,17 +204,15 @@ class Driver:
             self._contradictions += [
                 Violation(Rule.LEDGER_DISAGREES, f"{saga.name}: {each}") for each in found
             ]
-            self._contradictions += [
-                Violation(Rule.UNDONE_TWICE, each) for each in find_unnoted_repeats(self.provider, rows)
-            ]
         for difference in await self._servers.verify_journals(f"{self.scenario.name}-"):
             self._contradictions.append(Violation(Rule.LEDGER_DISAGREES, f"journal: {difference}"))
         if (await self._first.describe()).status is WorkflowExecutionStatus.RUNNING:
             self._contradictions.append(Violation(Rule.STALL, "a run that no reset reported is still open"))
 
-    async def _audit_undo_alerts(self, view: SagaView | None) -> None:
+    async def _audit_step_alerts(self, view: SagaView | None) -> None:
         if view:
-            await wait_for_step_notices(self._client, view, UNREPEATED_UNDO, UNGUARDED_REPEAT)
+            await wait_for_step_notices(self._client, view, UNREPEATED_UNDO, UNGUARDED_REPEAT, *ADOPTIONS)
+            self._contradictions += check_adoptions(self.provider, view.effects)
             self._contradictions += check_unguarded_repeats(self.provider, view.effects)
             self._contradictions += check_unrepeated_undos(self.provider, view.effects, view.journal)
 

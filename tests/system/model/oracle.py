@@ -191,14 +191,11 @@ class _Oracle:
             Exemption.RESET_DIVERGES.excuse(scenario.name)
 
     def _check_compensations(self) -> Iterator[Violation]:
-        """Without a lookup a second refund cannot be avoided, and the driver checks that the report notes it."""
         for step in sorted(self._provider.unwanted_undos):
             yield Violation(Rule.WRONGFUL_UNDO, f"{step} was undone while it was left to an operator")
         for effect in self._provider.effects:
-            if effect.refunds > 1 and self._scenario.steps[effect.call.step].has_lookup:
+            if effect.refunds > 1:
                 yield Violation(Rule.UNDONE_TWICE, f"{effect.call.step} was refunded {effect.refunds} times")
-            elif effect.refunds > 1:
-                Exemption.BLIND_REFUND.excuse(self._scenario.name)
 
     def _check_notices(self, saga: SagaProgram) -> Iterator[Violation]:
         """A saga gets a notice if it commits on an undone effect, or if others roll it back past a call."""

@@ -23,7 +23,7 @@ from tests.system.model.scenarios import (
     find_step_names,
     get_scenario_name,
 )
-from tests.system.step_notices import UNGUARDED_REPEAT, UNREPEATED_UNDO, find_named_effect
+from tests.system.step_notices import ADOPTIONS, UNGUARDED_REPEAT, UNREPEATED_UNDO, find_named_effect
 
 LATE_SECONDS = 0.7
 OUTSIDE_WRITER = "outside"
@@ -98,11 +98,13 @@ class Provider:
         first_reads: For each step, when it first read the record.
         no_ops: For each step, when it last found that the record already had its value.
         alerts: For each saga ID, the steps named in alerts since its last all-clear.
-        received: Each alert and all-clear outside `unrepeated` and `unguarded`, with the log's length at its arrival.
+        received: Each alert and all-clear apart from a step's own notices, with the log's length at its arrival.
         arrivals: For each key in `received`, the clock's time at its first arrival.
         notices: For each saga ID, the alerts that need no resolving, by their keys.
         unrepeated: For each effect's key, the keys of the alerts which say that its compensation was not repeated.
         unguarded: The same for the alerts which say that it may have run twice.
+        adopted: The same for the alerts which say that its step succeeded only through its lookup.
+        responses: For each step, the responses to its call's requests.
         confirmed: The steps for which an operator has sent a `confirm`.
         answered_undos: The steps for which a compensation was told that it had succeeded.
         last_undo_faults: For each step, the fault that its compensation's latest request met, if any.
@@ -144,6 +146,8 @@ class Provider:
     notices: dict[str, dict[str, Alert]] = field(default_factory=dict[str, dict[str, Alert]])
     unrepeated: dict[str, set[str]] = field(default_factory=dict[str, set[str]])
     unguarded: dict[str, set[str]] = field(default_factory=dict[str, set[str]])
+    adopted: dict[str, set[str]] = field(default_factory=dict[str, set[str]])
+    responses: dict[str, list[str]] = field(default_factory=dict[str, list[str]])
     confirmed: set[str] = field(default_factory=set[str])
     answered_undos: set[str] = field(default_factory=set[str])
     last_undo_faults: dict[str, str | None] = field(default_factory=dict[str, str | None])
@@ -230,6 +234,15 @@ class Provider:
             self.unguarded.setdefault(effect, set()).add(alert.key)
             self.append_log(f"alert: the compensation of {effect} may have run twice")
             return
+        if effect := find_named_effect(alert, *ADOPTIONS):
+            self.adopted.setdefault(effect, set()).add(alert.key)
+            self.append_log(f"alert: {effect} has succeeded only through its lookup")
+            return
+        # A repair cannot see into the last task of a run that was closed from outside.
+        can_be_unseen = self.had_outage or self.scenario.interruption or self.scenario.late_reset
+        if can_be_unseen and any(each.key.startswith("unseen-quick-steps#") for each in alert.questions):
+            self.append_log("alert: a repair cannot see the quick steps of a closed run")
+            return
         self.received.append((len(self.log), alert))
         self.arrivals.setdefault(alert.key, time.monotonic())
         if is_about_unfinished_saga(alert):
@@ -294,6 +307,8 @@ class Provider:
             response = "rejected" if self.scenario.work[call.step].kind == "failing activity" else "ok"
         else:
             response = self._look_up(call) if call.action == "find" else self._change_with_fault(call)
+        if call.action == "apply":
+            self.responses.setdefault(call.step, []).append(response)
         self.answered_undos.update([call.step] if (call.action, response) == ("remove", "ok") else [])
         if interrupt and timing == "after effect":
             await interrupt()

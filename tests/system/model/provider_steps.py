@@ -12,6 +12,7 @@ from tests.system.model.provider import LATE_SECONDS
 from tests.system.model.scenarios import (
     BUSINESS_KEY_PROVIDERS,
     KEYLESS_UNDO_PROVIDERS,
+    PARTIAL_PROVIDERS,
     PENDING_PROVIDERS,
     SHARING_PROVIDERS,
     ProviderKind,
@@ -33,6 +34,8 @@ _STATEMENTS: dict[ProviderKind, dict[str, Any]] = {
     "retrying client": {"idempotent": False},
     "other account": {"system": _fetch_account},
     "keyless undo": {"idempotent": False},
+    "keyless undo, no lookup": {"creates": True, "undo_idempotent": False},
+    "business key, no lookup": {"creates": True},
     "pending, no keys": {"idempotent": False},
 }
 
@@ -82,13 +85,9 @@ def _declare(kind: ProviderKind) -> list[Any]:
     async def find(step: str) -> Any:
         key = _get_key(kind, step)
         response = await send("find", step, key)
-        return (
-            Applied(result=key, partial=True)
-            if response == "partial"
-            else key
-            if response == "found"
-            else None
-        )
+        if response not in ("found", "partial"):
+            return None
+        return Applied(result=key, partial=response == "partial") if kind in PARTIAL_PROVIDERS else key
 
     if "no lookup" not in kind:
         options |= {"lookup": find, "lookup_by_key": is_keyed}

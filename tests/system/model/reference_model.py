@@ -8,14 +8,19 @@ from rescind._core.ledger._views import EffectView, JournalLine, SagaView
 from tests.support.exemptions import Exemption
 from tests.system.model.oracle import Rule, Violation, list_passed_calls
 from tests.system.model.provider import Provider
-from tests.system.model.scenarios import KEYLESS_UNDO_PROVIDERS, Outcome, SagaProgram, Step, find_step_names
+from tests.system.model.scenarios import (
+    KEYLESS_UNDO_PROVIDERS,
+    PARTIAL_PROVIDERS,
+    Outcome,
+    SagaProgram,
+    Step,
+    find_step_names,
+)
 from tests.system.model.steps import TOOLS
 
 UNRESOLVED = (RecordState.STUCK, RecordState.IN_DOUBT)
 FINAL_STATES = (SagaState.CLOSED, SagaState.COMMITTED, None)
 """None means that the saga never recorded a step."""
-
-_REPEAT_NOTE = "may have run twice"
 
 _UNSAFE_TO_REPEAT = (None, "lagging reads", "retrying client", "keyless undo", "pending, no keys")
 """The providers whose declaration does not say that a compensation is deduplicated."""
@@ -41,22 +46,36 @@ def compare_outcome(outcome: Outcome, state: SagaState | None) -> Iterator[str]:
         yield f"the outcome is {outcome}, but the ledger has {state.value if state else 'nothing'}"
 
 
-def find_unnoted_repeats(provider: Provider, rows: Sequence[EffectView]) -> Iterator[str]:
-    """Yield a message for each step that was refunded again and closed, although its report does not warn of that."""
-    refunds = {effect.call.step: effect.refunds for effect in provider.effects}
+def check_adoptions(provider: Provider, rows: Sequence[EffectView]) -> Iterator[Violation]:
+    """A step that is kept after several lost responses has one alert, unless its lookup has shown it to be complete.
+
+    The provider cannot see that a worker has lost a response, so any step with several attempts may have that alert.
+    But without idempotency only one of them can have acted, unless an outage or an interruption hides the others.
+    """
+    scenario = provider.scenario
+    is_disturbed = provider.had_outage or bool(scenario.interruption or scenario.late_reset)
     for row in rows:
-        is_silent = row.state is RecordState.UNDONE and _REPEAT_NOTE not in str(row.restoration)
-        for step in find_step_names(row.request):
-            if refunds.get(step, 0) > 1 and is_silent:
-                yield f"{step} was refunded {refunds[step]} times, and is undone as {row.restoration}"
+        alerts, is_required, is_allowed = len(provider.adopted.get(row.key, ())), False, False
+        for name in find_step_names(row.request)[:1]:
+            step, responses = scenario.steps[name], provider.responses.get(name, [])
+            if step.kind in TOOLS or not step.has_lookup or step.provider in PARTIAL_PROVIDERS:
+                continue
+            is_idempotent = step.provider not in _UNSAFE_TO_REPEAT
+            has_hidden_retries = step.kind == "remote" or step.provider == "retrying client"
+            is_allowed = has_hidden_retries or (row.attempt > 1 and (is_idempotent or is_disturbed))
+            is_adopted = row.state is RecordState.APPLIED and name not in provider.confirmed
+            has_only_losses = len(responses) > 1 and set(responses) == {"lost"}
+            is_required = is_idempotent and is_adopted and has_only_losses and not is_disturbed
+        if is_required and not alerts:
+            yield Violation(
+                Rule.UNREPORTED, f"{row.key} was kept after several lost responses without an alert"
+            )
+        elif alerts > is_allowed:
+            yield Violation(Rule.WRONG_ALERT, f"{alerts} alerts say that only its lookup completed {row.key}")
 
 
 def check_unguarded_repeats(provider: Provider, rows: Sequence[EffectView]) -> Iterator[Violation]:
-    """A second refund of manual work has one alert.
-
-    A `confirm` does not say who did the work. So that alert is allowed for any confirmed step whose undo needed another
-    attempt, unless its declaration makes a repeat harmless.
-    """
+    """Only the repeated compensation of a confirmed step alerts, and not if its declaration makes that harmless."""
     for name, step in provider.scenario.steps.items():
         own = [row for row in rows if name in find_step_names(row.request)]
         alerts = sum(len(provider.unguarded.get(row.key, ())) for row in own)
@@ -64,12 +83,7 @@ def check_unguarded_repeats(provider: Provider, rows: Sequence[EffectView]) -> I
             step.kind == "undoable" and step.provider in (*_UNSAFE_TO_REPEAT, *KEYLESS_UNDO_PROVIDERS)
         )
         is_allowed = is_unsafe and name in provider.confirmed and any(row.undo_try > 1 for row in own)
-        is_doubled = any(e.call.step == name and e.is_manual and e.refunds > 1 for e in provider.effects)
-        if own and is_doubled and not alerts:
-            yield Violation(
-                Rule.UNDONE_TWICE, f"the manual work of {name} was refunded twice without an alert"
-            )
-        elif alerts > is_allowed:
+        if alerts > is_allowed:
             yield Violation(Rule.WRONG_ALERT, f"{alerts} alerts say that {name} may have been undone twice")
 
 

@@ -53,6 +53,9 @@ BUSINESS_KEY_PROVIDERS: tuple[ProviderKind, ...] = ("business key", "business ke
 PENDING_PROVIDERS: tuple[ProviderKind, ...] = ("pending", "pending, no keys")
 """These create an item as pending. A call polls once, and fails if the item is not confirmed yet."""
 
+PARTIAL_PROVIDERS: tuple[ProviderKind, ...] = ("several writes", *PENDING_PROVIDERS)
+"""Their lookups say whether the work is complete."""
+
 NEVER_CONFIRMED = 1000
 
 PendingEnd: TypeAlias = Literal["confirmed", "declined", "confirmed at decision"]

@@ -13,7 +13,7 @@ from rescind._core.ledger._views import EffectView, SagaView
 from rescind.reconciliation import Action, ensure_reconciliation, reconciliation_id
 from tests.system.model.provider import Provider
 from tests.system.model.reference_model import UNRESOLVED
-from tests.system.model.scenarios import SpecialKind, Step, find_step_names
+from tests.system.model.scenarios import KEYLESS_UNDO_PROVIDERS, SpecialKind, Step, find_step_names
 
 _NOT_ACCEPTED = (RPCError, WorkflowUpdateFailedError, WorkflowUpdateRPCTimeoutOrCancelledError)
 _FREE_DECISIONS = 8
@@ -35,6 +35,9 @@ class Operator:
 
     async def decide(self, view: SagaView) -> None:
         """Submit one decision for each unresolved step. Only the saga's reconciliation can accept it."""
+        self._provider.apply_late_calls()
+        if self._provider.has_late_calls:  # the provider does not show what became of them yet
+            return
         saga = view.id.partition("/")[2]
         reconciliation = self._client.get_workflow_handle(reconciliation_id(saga))
         for row in (row for row in view.effects if row.state in UNRESOLVED):
@@ -68,7 +71,6 @@ class Operator:
 
     def _act(self, row: EffectView, step: str) -> tuple[Action, dict[str, Any]]:
         provider = self._provider
-        provider.apply_late_calls()
         provider.left_to_operator.discard(step)
         provider.waived.discard(step)
         effect = provider.get_live_effect(step)
@@ -98,7 +100,10 @@ class Operator:
         actions = [Action.RESOLVE, Action.WAIVE]
         if row.state is RecordState.IN_DOUBT:
             actions.append(Action.CONFIRM if is_live else Action.ABSENT)
-        if step.has_lookup or (row.state is RecordState.STUCK and step.kind != "irreversible"):
+        can_retry = step.has_lookup or (row.state is RecordState.STUCK and step.kind != "irreversible")
+        # A retry vouches that the refund is still due, unless a lookup can check that. None sees manual work.
+        is_checked = step.has_lookup and step.name not in self._provider.confirmed
+        if can_retry and (is_live or is_checked or step.provider not in KEYLESS_UNDO_PROVIDERS):
             actions.append(Action.RETRY)
         decisions, number = self._provider.scenario.decisions, self._submitted
         self._submitted += 1

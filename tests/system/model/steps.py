@@ -327,6 +327,7 @@ undoable(
     undo=release,
     undo_args=lambda call, key: [call.step, call.shelf, key],
     lookup=find_reservation,
+    lookup_by_key=True,
     idempotent=False,
     **OPTIONS,
 )
@@ -337,6 +338,7 @@ undoable_remote(
     lookup="find_booking",
     lookup_by_key=True,
     idempotent=True,
+    undo_idempotent=True,
     refused=["rejected"],
     **(OPTIONS | {"undo_timeout": 5 * TIMEOUT}),  # includes the workflow that makes the call
 )

@@ -264,7 +264,7 @@ async def test_oracle_for_work_after_a_commit_names_the_broken_rules(
     [
         ("keyless undo", "remove a-1", None),
         ("keyless undo", "remove a-1, remove a-1", Rule.UNDONE_TWICE),
-        ("keyless undo, no lookup", "remove a-1, remove a-1", None),
+        ("keyless undo, no lookup", "remove a-1, remove a-1", Rule.UNDONE_TWICE),
         ("keys", "remove a-1, remove a-1", None),
         ("keys", "reopen a-1, remove a-1", Rule.WRONGFUL_UNDO),
     ],
@@ -272,7 +272,7 @@ async def test_oracle_for_work_after_a_commit_names_the_broken_rules(
 async def test_oracle_for_a_further_compensation_names_the_broken_rule(
     provider: ProviderKind, events: str, rule: Rule | None
 ) -> None:
-    """A second refund is wrong if a lookup could have prevented it, and any refund is while an operator decides."""
+    """A second refund is always wrong, and any refund is while an operator decides."""
     program = _build_program("a", Step(name="a-1", kind="undoable", provider=provider))
     scenario = Scenario(name="n", first=program, interruption="terminate")
     assert await _judge(scenario, f"apply a-1, {events}", {"a": "abandoned"}) == {rule} - {None}

@@ -10,6 +10,7 @@ from rescind._core.ledger._views import EffectView, JournalLine
 from tests.system.model.oracle import Rule
 from tests.system.model.provider import Provider, ProviderCall
 from tests.system.model.reference_model import (
+    check_adoptions,
     check_unguarded_repeats,
     check_unrepeated_undos,
     compare_outcome,
@@ -169,20 +170,39 @@ async def _play(step: Step, events: str, key: str = "") -> Provider:
     ("kind", "key", "events", "alerts", "rule"),
     [
         ("keyless undo", "manual-1", "confirm remove remove", 1, None),
-        ("keyless undo", "manual-1", "confirm remove remove", 0, Rule.UNDONE_TWICE),
         ("keyless undo", "manual-1", "confirm remove remove", 2, Rule.WRONG_ALERT),
         ("keyless undo", "manual-1", "confirm remove", 1, Rule.WRONG_ALERT),
-        ("keyless undo, no lookup", "manual-1", "confirm remove remove", 0, Rule.UNDONE_TWICE),
         ("keyless undo, no lookup", "rsc-1", "confirm remove remove", 1, None),
         ("keyless undo, no lookup", "rsc-1", "remove remove", 1, Rule.WRONG_ALERT),
         ("keys", "manual-1", "confirm remove remove", 1, Rule.WRONG_ALERT),
     ],
 )
-async def test_second_refund_of_manual_work_has_one_alert(kind, key, events, alerts, rule):
+async def test_only_a_repeated_refund_of_confirmed_work_may_alert(kind, key, events, alerts, rule):
     provider = await _play(Step(name=STEP, kind="undoable", provider=kind), events, key)
     provider.unguarded["k"] = set(map(str, range(alerts)))
     undone = replace(row(RecordState.UNDONE), request={"step": STEP}, undo_try=events.count("remove"))
     assert {each.rule for each in check_unguarded_repeats(provider, [undone])} == {rule} - {None}
+
+
+@pytest.mark.parametrize(
+    ("kind", "lost", "attempts", "alerts", "rule"),
+    [
+        ("keys", 2, 2, 1, None),
+        ("keys", 2, 2, 0, Rule.UNREPORTED),
+        ("keys", 2, 2, 2, Rule.WRONG_ALERT),
+        ("keys", 1, 1, 0, None),
+        ("keys", 1, 1, 1, Rule.WRONG_ALERT),
+        ("keyless undo", 1, 2, 1, Rule.WRONG_ALERT),
+        ("several writes", 2, 2, 0, None),
+        ("several writes", 2, 2, 1, Rule.WRONG_ALERT),
+    ],
+)
+async def test_adoption_alerts_only_after_several_lost_responses(kind, lost, attempts, alerts, rule):
+    step = Step(name=STEP, kind="undoable", provider=kind, faults=["lost response"] * lost)
+    provider = await _play(step, "apply " * (lost - 1))
+    provider.adopted["k"] = set(map(str, range(alerts)))
+    kept = replace(row(RecordState.APPLIED), request={"step": STEP}, attempt=attempts)
+    assert {each.rule for each in check_adoptions(provider, [kept])} == {rule} - {None}
 
 
 _OTHER_ACCOUNT = {"kind": "undoable", "provider": "other account"}

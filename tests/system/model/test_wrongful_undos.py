@@ -104,7 +104,7 @@ CASES = {
     "refund-arrives-late": Case(
         _one_saga(_FAILS, {"provider": "keyless undo", "undo_faults": ["late call"]}), live=0, notices=1
     ),
-    "refund-repeated-blindly": Case(
+    "refund-without-lookup": Case(
         _one_saga(_FAILS, {"provider": "keyless undo, no lookup", "undo_faults": ["lost response"]}), live=0
     ),
     "reopened-waiver": Case(_one_saga(_FAILS, _STUCK, {"decisions": [1]}), live=1, event="reopen"),

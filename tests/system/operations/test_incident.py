@@ -86,7 +86,7 @@ undoable(
     idempotent=False,
     refused=["Unavailable"],
     undo_retries=Retries(tries=1),
-    undo_idempotent=True,
+    undo_idempotent=False,
     creates=True,
 )
 for function in FORWARD:

@@ -78,7 +78,14 @@ async def mail_receipt(order: str) -> None:
 
 
 KEYLESS = {"idempotent": False, "refused": ["Unavailable"]}
-undoable(take_money, undo=return_money, undo_retries=Retries(tries=1), **KEYLESS)
+undoable(
+    take_money,
+    undo=return_money,
+    creates=True,
+    undo_idempotent=False,
+    undo_retries=Retries(tries=1),
+    **KEYLESS,
+)
 for function in (pay_out, mail_receipt):
     undoable(function, undo=None, risk=Risk.HIGH, **KEYLESS)
 

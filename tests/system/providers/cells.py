@@ -83,8 +83,6 @@ _UNTRUTHFUL = {
     # The lookup says that a call had no effect, when it only reads stale data or another account.
     "LaggingReads-by_key+not_idempotent": _UNKNOWN_EFFECT,
     "OtherAccount-by_key+idempotent": _UNKNOWN_EFFECT,
-    # The lookup returns partial work as the call's result, and each error can be a lost response.
-    "SeveralWrites-by_arguments+idempotent": ("always_reset_halfway",),
     # The compensation is not safe to retry: it deletes what has replaced the effect.
     "SeveralWrites-by_arguments+complete+idempotent+unsure": ("during_undo",),
 }
@@ -95,7 +93,7 @@ def _is_in_class(declared: Declaration, name: str) -> bool:
     """A declaration is confusable if it has evidence about effects that a neighbour's effect can satisfy too."""
     provider, has_lookup = declared.provider, declared.has_lookup
     has_equal_effects = provider.is_shared or provider.is_exclusive or provider is fakes.ReusedIds
-    has_evidence = has_lookup or "effect_id" in declared or "lock" in declared
+    has_evidence = has_lookup or "restores" in declared
     return {
         "any": True,
         "with a lookup": has_lookup,

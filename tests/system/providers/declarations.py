@@ -45,20 +45,20 @@ _LIMITS: dict[str, Any] = {
 class Declaration:
     """What an author states about a provider.
 
-    Every `undoable` but the bare one lists the provider's definite error in `refused`, if that is true, and passes the
-    call's result to the compensation. These words add to that:
+    Every `undoable` but the bare one lists the provider's definite error in `refused`, if that is true. Its
+    compensation receives the call's result. These words add to that:
 
     | Word | Statement |
     |---|---|
-    | `bare` | None: `undoable(f, undo=g)` |
-    | `result` | Nothing more |
+    | `bare` | The other words are what a refusal prints for the provider's kind of write |
+    | `creates`, `restores` | That option; `restores` comes with `state` and `acts_on` |
+    | `undo_idempotent` | That option is True. Otherwise it is False if the step has neither a lookup nor `state` |
     | `by_key`, `by_arguments` | A lookup |
     | `partial`, `complete` | The lookup reports partial or pending work as such, or finds only complete work |
     | `idempotent`, `not_idempotent` | `idempotent=True` or `False` |
     | `unsure` | `undo_if_unsure`, with a compensation that takes only the arguments |
     | `effect_id`, `system`, `delay` | That option; `delay` is `max_provider_delay` |
     | `independent` | `detect_conflicts=False` |
-    | `unshared` | An `effect_id` that returns None |
     | `lock` | `acts_on` and `lock=True` |
     | `checks_owner` | The result includes the key, and the compensation deletes only a row that has it |
     | `raises` | The activities turn an error value into an exception |
@@ -87,40 +87,47 @@ class Declaration:
         return any(word in self for word in ("by_key", "by_arguments", "tool"))
 
 
+_NEW_RECORD = "creates not_idempotent"
+_GET_OR_CREATE = "by_arguments idempotent effect_id"
+_SHORTEST = {
+    fakes.GetOrCreate: _GET_OR_CREATE,
+    fakes.SeveralWrites: _GET_OR_CREATE,
+    fakes.Setter: "restores idempotent",
+    fakes.Tally: "independent not_idempotent",
+}
+
+
 def _declare(provider: type[Provider], *others: str, recommended: tuple[str, ...]) -> list[Declaration]:
     return [
         Declaration(provider, tuple(words.split()), is_recommended=words in recommended)
-        for words in ("bare", *others, *recommended)
+        for words in (f"bare {_SHORTEST.get(provider, _NEW_RECORD)}", *others, *recommended)
     ]
 
 
 DECLARATIONS = [
     *_declare(
         fakes.Keys,
-        "idempotent",
-        "by_arguments",
+        "creates idempotent undo_idempotent",
+        "by_arguments idempotent",
         "by_arguments idempotent effect_id",
         recommended=("by_key idempotent", "tool"),
     ),
     *_declare(
         fakes.NoKeys,
-        "not_idempotent",
         "by_arguments not_idempotent",
         recommended=("by_arguments not_idempotent effect_id lock", "by_key not_idempotent"),
     ),
     *_declare(
         fakes.GetOrCreate,
-        "idempotent effect_id",
-        "by_arguments",
+        "by_arguments not_idempotent",
         "by_arguments idempotent",
         "by_key idempotent",
         recommended=("by_arguments idempotent effect_id", "tool"),
     ),
-    *_declare(fakes.Setter, "result", "not_idempotent", recommended=("not_idempotent unshared lock", "tool")),
-    *_declare(fakes.Tally, "not_idempotent", recommended=("by_key idempotent independent",)),
+    *_declare(fakes.Setter, recommended=("restores idempotent lock", "tool")),
+    *_declare(fakes.Tally, recommended=("by_key idempotent independent",)),
     *_declare(
         fakes.SeveralWrites,
-        "idempotent unsure",
         "by_arguments idempotent",
         "by_arguments complete idempotent unsure",
         recommended=("by_arguments partial idempotent effect_id", "tool"),
@@ -138,22 +145,21 @@ DECLARATIONS = [
     ),
     *_declare(
         fakes.ReusedIds,
-        "not_idempotent",
         "by_arguments not_idempotent effect_id",
         "by_key not_idempotent",
         recommended=("by_key not_idempotent independent checks_owner", "tool"),
     ),
-    *_declare(fakes.RetryingClient, "by_arguments", recommended=("by_key not_idempotent",)),
+    *_declare(fakes.RetryingClient, "by_arguments not_idempotent", recommended=("by_key not_idempotent",)),
     *_declare(fakes.ErrorValues, "by_key idempotent", recommended=("by_key idempotent raises",)),
     *_declare(
         fakes.ConfirmsLater,
-        "idempotent",
+        "creates idempotent undo_idempotent",
         "by_key partial not_idempotent",
         recommended=("by_key partial idempotent", "tool"),
     ),
     *_declare(
         fakes.OtherAccount,
-        "idempotent system",
+        "creates idempotent undo_idempotent system",
         "by_key idempotent",
         recommended=("by_key idempotent system", "tool system"),
     ),
@@ -170,7 +176,8 @@ def _build_options(declared: Declaration) -> dict[str, Any]:
         "delay": {"max_provider_delay": timedelta(seconds=LAG_SECONDS + 0.2)},
         "system": {"system": lambda request: PROVIDERS[request.order].account},
         "effect_id": {"effect_id": lambda request, result: f"{request.order}/{result}"},
-        "unshared": {"effect_id": lambda _request, _result: None},
+        "creates": {"creates": True},
+        "restores": {"restores": "plan", "acts_on": ("orders/{order}",)},
         "lock": {"acts_on": ("orders/{order}",), "lock": True},
         "independent": {"detect_conflicts": False},
         "idempotent": {"idempotent": True},
@@ -205,8 +212,29 @@ def _build_lookup(declared: Declaration) -> Any:
     return find_by_key if "by_key" in declared else find_by_arguments
 
 
+def _declare_setter(declared: Declaration, options: dict[str, Any]) -> list[Any]:
+    @activity.defn(name=declared.name)
+    async def set_plan(order: str, plan: str = "gold") -> None:
+        await PROVIDERS[order].write(_get_party(), None)
+
+    @activity.defn(name=f"{declared.name}-undo")
+    async def restore_plan(order: str, plan: str) -> None:
+        await PROVIDERS[order].undo(_get_party(), None, result=plan)
+
+    async def get_plan(order: str) -> str:
+        return "gold" if PROVIDERS[order].search(None) else "basic"
+
+    undoable(set_plan, undo=restore_plan, state=get_plan, **options)
+    return [set_plan, restore_plan]
+
+
 def declare_activities(declared: Declaration) -> list[Any]:
     """Call `undoable`, and return the activities to register."""
+    options = _build_options(declared)
+    if "bare" not in declared and declared.provider is not fakes.RetryingClient:
+        options["refused"] = ["Declined"]
+    if "restores" in declared:
+        return _declare_setter(declared, options)
     sends_key = declared.provider.needs_key or "by_key" in declared
 
     def check(response: Any) -> Any:
@@ -232,15 +260,13 @@ def declare_activities(declared: Declaration) -> list[Any]:
         target = {"key": result[1]} if "checks_owner" in declared else {"result": result}
         return check(await PROVIDERS[order].undo(_get_party(), get_undo_key(), **target))
 
-    options = _build_options(declared)
-    takes_result = "bare" not in declared and "unsure" not in declared
+    takes_result = "unsure" not in declared
     if takes_result:
         options["undo_args"] = lambda arguments, result: [arguments.order, result]
-    if "bare" not in declared and declared.provider is not fakes.RetryingClient:
-        options["refused"] = ["Declined"]
     if declared.has_lookup:
-        options["lookup"] = _build_lookup(declared)
-        options |= {"lookup_by_key": "by_key" in declared} if declared.is_recommended else {}
+        options |= {"lookup": _build_lookup(declared), "lookup_by_key": "by_key" in declared}
+    else:
+        options["undo_idempotent"] = "undo_idempotent" in declared
     undo = undo_result if takes_result else undo_order
     undoable(write, undo=undo, **options)
     return [write, undo]

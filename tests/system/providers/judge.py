@@ -15,15 +15,13 @@ class Claim:
 
     Attributes:
         is_unverified: An undo is graded `unverified` or `residue`.
-        may_be_duplicate: A step has the note that it may have taken effect twice.
         unrepeated_alerts: The number of alerts which say that its compensation was not repeated.
-        overruled_alerts: The number of alerts which say that its step counts as successful in spite of an error.
+        overruled_alerts: The number of alerts which say that its step counts as successful in spite of its errors.
     """
 
     is_committed: bool = False
     is_escalated: bool = False
     is_unverified: bool = False
-    may_be_duplicate: bool = False
     unrepeated_alerts: int = 0
     overruled_alerts: int = 0
 
@@ -99,10 +97,10 @@ def _is_undecidable(cell: Cell) -> bool:
 
 
 def find_violations(cell: Cell, provider: Provider, claims: Mapping[Party, Claim]) -> set[Kind]:
-    """Any declaration must admit the harm that it does. A recommended one must do none."""
+    """Any declaration must admit its harm, and none may do anything twice. A recommended one must do no harm."""
     may_escalate = needs_operator(cell, provider, claims)
     violations = {
-        *_check_unrepeated_undos(provider, claims),
+        *_check_unrepeated_undos(cell, provider, claims),
         *_check_overruled_error(cell, provider, claims["own"]),
     }
     for harm in find_harms(provider, claims):
@@ -110,9 +108,8 @@ def find_violations(cell: Cell, provider: Provider, claims: Mapping[Party, Claim
         if cell.declared.is_recommended:
             is_allowed = harm == Harm(Kind.LEFT_BEHIND, "own") and claim.is_escalated and may_escalate
         else:
-            is_noted = harm.kind is Kind.DUPLICATE and claim.may_be_duplicate
-            is_alerted = harm.kind is Kind.MISSING and claim.overruled_alerts > 0
-            is_allowed = claim.is_escalated or claim.is_unverified or is_noted or is_alerted
+            is_alerted = claim.is_escalated or (harm.kind is Kind.MISSING and claim.overruled_alerts > 0)
+            is_allowed = harm.kind is not Kind.DUPLICATE and (is_alerted or claim.is_unverified)
             if is_allowed and not (harm.kind is Kind.LEFT_BEHIND and claim.is_escalated):
                 Exemption.WEAK_DECLARATION.excuse(cell.name)
         violations.update([] if is_allowed else [harm.kind])
@@ -124,18 +121,29 @@ def find_violations(cell: Cell, provider: Provider, claims: Mapping[Party, Claim
     return violations
 
 
-def _check_unrepeated_undos(provider: Provider, claims: Mapping[Party, Claim]) -> Iterator[Kind]:
-    """No declaration here says that its compensation makes a single write, so one that never returned must alert."""
+def _check_unrepeated_undos(cell: Cell, provider: Provider, claims: Mapping[Party, Claim]) -> Iterator[Kind]:
+    """A compensation that never returned must alert, unless `state` shows all of its work."""
     for party, claim in claims.items():
-        expected = int(party in provider.unanswered_undos and not claim.is_escalated)
+        is_dropped = party in provider.unanswered_undos and "restores" not in cell.declared
+        expected = int(is_dropped and not claim.is_escalated)
         if claim.unrepeated_alerts != expected:
             yield Kind.WRONG_ALERT if claim.unrepeated_alerts else Kind.DROPPED_UNDO
 
 
 def _check_overruled_error(cell: Cell, provider: Provider, claim: Claim) -> Iterator[Kind]:
-    """An activity that never returned commits quietly only if its first error can be a lost response."""
-    has_failed = any(each in ("failed halfway", "broken halfway", "pending") for each in cell.fault.write[:1])
-    is_adopted = claim.is_committed and "own" not in provider.answered_writes
+    """An activity that never returned succeeds quietly only if one attempt may have acted, and lost its response.
+
+    A call that is not idempotent is repeated only once the lookup has shown that its earlier attempt had no effect.
+    """
+    mishaps = [each for each in cell.fault.write[:2] if each != "declined"]
+    if "not_idempotent" in cell.declared:
+        mishaps = [each for each in mishaps if each != "lost request"][:1]
+    has_failed = len(mishaps) > 1 or any(
+        each in ("failed halfway", "broken halfway", "pending") for each in mishaps
+    )
+    is_found = cell.declared.has_lookup and any(entry.author == "own" for entry in provider.entries)
+    has_succeeded = claim.is_committed or (cell.ending == "failure" and is_found)
+    is_adopted = has_succeeded and "own" not in provider.answered_writes
     if claim.overruled_alerts != int(has_failed and is_adopted and "tool" not in cell.declared):
         yield Kind.WRONG_ALERT if claim.overruled_alerts else Kind.DROPPED_ERROR
 

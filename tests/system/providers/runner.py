@@ -38,7 +38,7 @@ from tests.system.providers.declarations import (
 from tests.system.providers.fakes import Party, Provider
 from tests.system.providers.judge import Claim, Kind
 from tests.system.step_notices import (
-    OVERRULED_ERROR,
+    ADOPTIONS,
     UNREPEATED_UNDO,
     find_named_effect,
     wait_for_step_notices,
@@ -49,7 +49,6 @@ _CONCURRENT_CELLS = 40
 _STALL_SECONDS = 300
 _UNCHECKED = (Grade.UNVERIFIED, Grade.RESIDUE)
 _UNRESOLVED = (RecordState.STUCK, RecordState.IN_DOUBT)
-_DUPLICATE_NOTE = "may have taken effect twice"
 
 _TOOLS = {each.name: build_tool(each) for each in DECLARATIONS if "tool" in each}
 
@@ -167,20 +166,16 @@ class _Reader:
             view = await self._fetch_saga(handle)
             is_escalated = any(row.state in _UNRESOLVED for row in view.effects)
         grades = [row.restoration["grade"] for row in view.effects if isinstance(row.restoration, dict)]
-        await wait_for_step_notices(self._client, view, UNREPEATED_UNDO, OVERRULED_ERROR)
+        await wait_for_step_notices(self._client, view, UNREPEATED_UNDO, *ADOPTIONS)
         alerts = [alert for alert in self._channel.alerts if alert.saga == get_saga_id(handle)]
         claim = Claim(
             unrepeated_alerts=len(
                 {alert.key for alert in alerts if find_named_effect(alert, UNREPEATED_UNDO)}
             ),
-            overruled_alerts=len(
-                {alert.key for alert in alerts if find_named_effect(alert, OVERRULED_ERROR)}
-            ),
+            overruled_alerts=len({alert.key for alert in alerts if find_named_effect(alert, *ADOPTIONS)}),
             is_committed=outcome == "COMPLETED",
             is_escalated=is_escalated,
             is_unverified=any(grade in _UNCHECKED for grade in grades),
-            may_be_duplicate=outcome == "COMPLETED"
-            and any(_DUPLICATE_NOTE in (row.error or "") for row in view.effects),
         )
         return claim, str([(row.state.value, row.restoration, row.error) for row in view.effects])
 

@@ -9,7 +9,6 @@ from tests.system.providers.judge import Claim, Harm, Kind, find_harms, find_vio
 
 UNDONE = Claim()
 COMMITTED = Claim(is_committed=True)
-NOTED = Claim(is_committed=True, may_be_duplicate=True)
 ESCALATED = Claim(is_escalated=True)
 UNVERIFIED = Claim(is_unverified=True)
 
@@ -47,8 +46,8 @@ async def _judge(cell: Cell, events: str, own: Claim) -> set[Kind]:
         (fakes.NoKeys, "write", ESCALATED, None),
         (fakes.NoKeys, "write", COMMITTED, None),
         (fakes.NoKeys, "write write", COMMITTED, Kind.DUPLICATE),
-        (fakes.NoKeys, "write write", NOTED, None),
-        (fakes.NoKeys, "neighbour", NOTED, Kind.MISSING),
+        (fakes.NoKeys, "write write", ESCALATED, Kind.DUPLICATE),
+        (fakes.NoKeys, "neighbour", COMMITTED, Kind.MISSING),
         (fakes.NoKeys, "write undo", COMMITTED, Kind.MISSING),
         (fakes.NoKeys, "write lost", UNVERIFIED, Kind.DROPPED_UNDO),
         (fakes.NoKeys, "write lost", Claim(unrepeated_alerts=1), None),
@@ -78,7 +77,7 @@ async def test_harm_that_no_report_admits_is_a_violation(
 @pytest.mark.parametrize(
     ("provider", "neighbour", "events", "own", "kinds"),
     [
-        (fakes.NoKeys, "alone", "write write", NOTED, {Kind.DUPLICATE}),
+        (fakes.NoKeys, "alone", "write write", COMMITTED, {Kind.DUPLICATE}),
         (fakes.NoKeys, "alone", "write", UNVERIFIED, {Kind.LEFT_BEHIND}),
         (fakes.NoKeys, "alone", "write undo", ESCALATED, {Kind.NEEDLESS_ESCALATION}),
         (fakes.NoKeys, "during", "write neighbour", ESCALATED, {Kind.LEFT_BEHIND, Kind.NEEDLESS_ESCALATION}),
@@ -125,7 +124,9 @@ async def test_unknown_outcome_needs_an_operator_only_if_no_lookup_can_settle_it
         ("always_failed_halfway", "half", 1, set()),
         ("always_failed_halfway", "half", 0, {Kind.MISSING, Kind.DROPPED_ERROR}),
         ("always_failed_halfway", "half", 2, {Kind.WRONG_ALERT}),
-        ("always_reset_halfway", "half", 1, {Kind.WRONG_ALERT}),
+        ("always_reset_halfway", "half", 1, set()),
+        ("always_reset_halfway", "half", 0, {Kind.MISSING, Kind.DROPPED_ERROR}),
+        ("reset_halfway", "half", 1, {Kind.WRONG_ALERT}),
         ("failed_halfway", "half write", 0, set()),
         ("failed_halfway", "half write", 1, {Kind.WRONG_ALERT}),
     ],

@@ -19,7 +19,8 @@ QUEUES = {
 _SHOP = Path(__file__).with_name("shop")
 REMOTE = [
     ("rescind.undoable(", "rescind.undoable_remote("),
-    ("**BOTH)", "**BOTH, lookup_by_key=BOTH['lookup'] is find_by_key)"),
+    ("complete(BOTH)", "complete(BOTH) | dict(lookup_by_key=BOTH['lookup'] is find_by_key)"),
+    ("complete(BOTH)", "complete(BOTH) | new_keywords(undo_idempotent=False)"),
     ("async def find_by", "@ACTIVITIES.define\nasync def find_by"),
     ("task_queue=queue,", "task_queue=queue, schedule_to_close_timeout=timedelta(hours=1),"),
 ]

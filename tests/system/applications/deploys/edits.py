@@ -51,7 +51,7 @@ def second_step(step: str, options: str) -> Changes:
 @ACTIVITIES.define
 async def second(order: str, amount: int, details: Details) -> Payment:
     return await {step}(order, amount, details)
-rescind.undoable(second, {options}, **BOTH)"""
+rescind.undoable(second, {options}, **complete(BOTH))"""
     return [
         *define(source),
         ("import CHARGE", "import second, CHARGE"),
@@ -114,7 +114,10 @@ async def recall(order: str, payment: Payment) -> None:
     await refund(order, payment)""")
 REVERSIBLE_PAYOUT = [*RECALL, ("payout, undo=None", "payout, undo=recall")]
 SECOND_IS_REMOTE = [
-    ("undoable(second, undo=refund, **BOTH", "undoable_remote(second, undo=refund, idempotent=True")
+    (
+        "undoable(second, undo=refund, **complete(BOTH)",
+        "undoable_remote(second, undo=refund, creates=True, idempotent=True, undo_idempotent=False",
+    )
 ]
 UNDECLARED = [("CHARGE = ", "CHARGE = None  # ")]
 LOCKS = "[f'orders/{self.id}']"
@@ -139,6 +142,12 @@ PARTIAL = [
     ("found and Payment(found)", "found and rescind.Applied(result=Payment(found), partial=amount < 0)")
 ]
 STATE = [*NO_LOOKUP, *charge("state=find_by_order, acts_on=('orders/{order}/{amount}',)")]
+RESTORES = [
+    *STATE,
+    *both("creates=False"),
+    *charge("restores='old'"),
+    ("payment: Payment)", "payment: Payment, old: Payment | None = None)"),
+]
 OWN_REFUND = (
     "workflow.execute_activity(refund, args=[self.id, self.payment], start_to_close_timeout=timedelta(1))"
 )
@@ -174,7 +183,7 @@ EDITS = {
             "none_keyless",
             KEYLESS,
             KEYLESS,
-            "stuck failed_refund limited_refund doubt doubt_undo doubt_pivot doubt_loop",
+            "stuck retried_refund limited_refund doubt doubt_undo doubt_pivot doubt_loop",
         ),
         Edit("none_locked", LOCKED_ONCE, LOCKED_ONCE, "sleeping approval pivot unfinished stuck loop"),
     ],
@@ -253,7 +262,7 @@ EDITS = {
         Edit("remove_idempotent", [], both("idempotent=False"), "retrying recovered"),
         Edit("add_remainder", [], charge("undoes_remainder=True"), "sleeping stuck committed"),
         Edit("trust_lookup", [], AUTHORITATIVE, "sleeping stuck"),
-        Edit("add_by_key", [], both("lookup_by_key=True"), "sleeping recovered"),
+        Edit("add_by_key", both("lookup_by_key=False"), both("lookup_by_key=True"), "sleeping recovered"),
         Edit("add_delay", [], both("max_provider_delay=timedelta(seconds=1)"), "recovered refunded_loop"),
         Edit(
             "add_verify", [], charge("verify_within=timedelta(minutes=2)"), "refunded_loop refunded_loop:tool"
@@ -327,6 +336,7 @@ EDITS = {
             "existing",
         ),
     ],
+    "Add `restores` to a step": [Edit("add_restores", NO_LOOKUP, RESTORES, "sleeping committed")],
     "Rename a request's field, add a required one, or narrow a type": [
         Edit("rename_field", [], RENAMED_FIELD, "sleeping committed", safe=[*RENAMED_FIELD, *UPGRADE]),
         Edit("require_field", [], REQUIRED_FIELD, "committed", safe=[*REQUIRED_FIELD, *UPGRADE]),

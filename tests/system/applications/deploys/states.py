@@ -84,6 +84,7 @@ STATES = {
     "stuck": State("sell_out", ESCALATED, RETRY, (), ("refund", DECLINED)),
     "lost_refund": State("sell_out", ESCALATED, AUTOMATIC_RETRY, (), ("refund", LOST)),
     "failed_refund": State("sell_out", ESCALATED, AUTOMATIC_RETRY, (), ("refund", DOWN)),
+    "retried_refund": State("sell_out", ESCALATED, RETRY, (), ("refund", DOWN)),
     "limited_refund": State("sell_out", ESCALATED, AUTOMATIC_RETRY, (), ("refund", RATE_LIMITED)),
     # A step without a lookup has lost its response.
     "doubt": DOUBT,

@@ -65,8 +65,9 @@ async def find_shipment(order: str) -> str | None:
 
 
 def declare(**options: Any) -> None:
-    undoable(charge_card, undo=refund_card, lookup=find_charge, idempotent=True, **options)
-    undoable(create_shipment, undo=recall_shipment, lookup=find_shipment, idempotent=True, **options)
+    options |= {"idempotent": True, "lookup_by_key": True}
+    undoable(charge_card, undo=refund_card, lookup=find_charge, **options)
+    undoable(create_shipment, undo=recall_shipment, lookup=find_shipment, **options)
 
 
 @workflow.defn

@@ -6,6 +6,7 @@ from temporalio import activity, workflow
 from temporalio.exceptions import ApplicationError
 
 from rescind import Saga, idempotency_key, undoable
+from tests.compat.keywords import new_keywords
 from tests.system.applications.program import Program, Story, all_or_nothing, find, post
 
 OPTIONS = {"start_to_close_timeout": timedelta(seconds=30)}
@@ -26,7 +27,8 @@ async def find_points(order: str) -> str | None:
 
 
 def declare_at_first() -> None:
-    undoable(spend_points, undo=return_points, idempotent=True, undo_idempotent=True, creates=True)
+    keywords = new_keywords(creates=True, idempotent=False, undo_idempotent=False)
+    undoable(spend_points, undo=return_points, **keywords)
 
 
 def declare_by_manual() -> None:

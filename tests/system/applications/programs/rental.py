@@ -39,7 +39,7 @@ async def find_checked_hold(rental: str) -> Applied[str] | None:
 
 
 def declare(lookup: Any) -> None:
-    undoable(authorize_driver, undo=release_hold, lookup=lookup, idempotent=True)
+    undoable(authorize_driver, undo=release_hold, lookup=lookup, lookup_by_key=True, idempotent=True)
 
 
 @workflow.defn

@@ -45,7 +45,14 @@ async def find_plan(tenant: str) -> str | None:
 
 
 def declare(**options: Any) -> None:
-    undoable(open_workspace, undo=close_workspace, lookup=find_workspace, idempotent=True, **options)
+    undoable(
+        open_workspace,
+        undo=close_workspace,
+        lookup=find_workspace,
+        lookup_by_key=False,
+        idempotent=True,
+        **options,
+    )
     undoable(
         start_plan, undo=end_plan, lookup=find_plan, idempotent=True, rejected=[Declined], lookup_by_key=True
     )

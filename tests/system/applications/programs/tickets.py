@@ -7,6 +7,7 @@ from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError
 
 from rescind import Saga, idempotency_key, undoable
+from tests.compat.keywords import new_keywords
 from tests.system.applications.program import Declined, Program, Story, all_or_nothing, find, post
 
 RETRIES = RetryPolicy(non_retryable_error_types=["Declined"])
@@ -44,7 +45,9 @@ async def find_seat(order: str) -> str | None:
 
 def declare_at_first() -> None:
     undoable(pay_ticket, undo=refund_ticket, lookup=find_payment, idempotent=True, lookup_by_key=True)
-    undoable(assign_seat, undo=release_seat, idempotent=True, rejected=[Declined], creates=True)
+    undoable(
+        assign_seat, undo=release_seat, idempotent=True, rejected=[Declined], **new_keywords(creates=True)
+    )
 
 
 def declare_by_manual() -> None:

@@ -45,6 +45,7 @@ def declare(**options: Any) -> None:
         withdraw,
         undo=refund,
         lookup=find_withdrawal,
+        lookup_by_key=False,
         idempotent=True,
         effect_id=lambda args, _: args.reference,
         rejected=[Declined],

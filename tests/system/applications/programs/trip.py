@@ -53,7 +53,7 @@ async def find_flight(trip: str) -> str | None:
 
 
 def declare(find_hotel: Any, **options: Any) -> None:
-    options |= {"idempotent": True, "effect_id": lambda args, _: args.trip}
+    options |= {"idempotent": True, "lookup_by_key": False, "effect_id": lambda args, _: args.trip}
     undoable(book_hotel, undo=cancel_hotel, lookup=find_hotel, **options)
     undoable(book_flight, undo=cancel_flight, lookup=find_flight, rejected=[Declined], **options)
 

@@ -1,10 +1,8 @@
-"""An httpx checkout that raises its client's errors, and at first lists them all to stop the retries of a decline."""
+"""An httpx checkout that raises its client's errors. Listing them all is refused, so it needs a classifier."""
 
 from datetime import timedelta
-from functools import partial
 from typing import Any
 
-import httpx
 from temporalio import activity, workflow
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError
@@ -51,9 +49,10 @@ async def find_delivery(order: str) -> str | None:
     return await find(order, "deliveries", key=idempotency_key(), status="active")
 
 
-def declare(**options: Any) -> None:
-    undoable(pay_basket, undo=refund_basket, lookup=find_payment, idempotent=True, **options)
-    undoable(book_delivery, undo=cancel_delivery, lookup=find_delivery, idempotent=True, **options)
+def declare() -> None:
+    options = {"idempotent": True, "lookup_by_key": True, "classify_error": http.proves}
+    undoable(pay_basket, undo=refund_basket, lookup=find_payment, **options)
+    undoable(book_delivery, undo=cancel_delivery, lookup=find_delivery, **options)
 
 
 @workflow.defn
@@ -86,10 +85,7 @@ PROGRAM = Program(
     activities=[pay_basket, refund_basket, book_delivery, cancel_delivery],
     by_hand=OrderBasketByHand,
     with_rescind=OrderBasket,
-    declarations={
-        "first": partial(declare, rejected=[httpx.HTTPError]),
-        "manual": partial(declare, classify_error=http.proves),
-    },
+    declarations={"first": declare, "manual": declare},
     stories={"delivered": Story(("Leeds",), completes=True), "too far": Story(("Lerwick",), completes=False)},
     declines=lambda entry: entry.get("town") == "Lerwick",
     is_right=all_or_nothing(payments="refunds", deliveries="cancellations"),

@@ -19,7 +19,6 @@ from tests.system.model.oracle import PENDING_RULES, Observation, Rule, Violatio
 from tests.system.model.pivots.oracle import End, can_fail_in_part, can_reject_retry, find_pivot_violations
 from tests.system.model.pivots.simulated_operator import PivotOperator
 from tests.system.model.provider import Provider
-from tests.system.model.reference_model import find_unnoted_repeats
 from tests.system.model.scenarios import Outcome, SagaProgram, Scenario, find_step_names
 
 _POLL_SECONDS = 0.5
@@ -42,8 +41,6 @@ def compare_steps(provider: Provider, saga: SagaProgram, view: SagaView | None) 
         may_remain = applied or RecordState.RESOLVED in states or provider.is_listed_manual_work(step)
         if applied > is_live or (is_live and not may_remain):
             yield Violation(Rule.LEDGER_DISAGREES, f"{step} has the rows {states}, and is live: {is_live}")
-    for message in find_unnoted_repeats(provider, view.effects if view else ()):
-        yield Violation(Rule.UNDONE_TWICE, message)
 
 
 def _list_undone_alternatives(provider: Provider, saga: SagaProgram, until: int) -> set[str]:
@@ -156,7 +153,7 @@ class PivotDriver(Driver):
         view = await self._fetch_saga()
         listed = [row for row in view.effects if row.is_unrepeated] if view else []
         self.provider.step_names |= {row.key: name for row in listed for name in find_step_names(row.request)}
-        await self._audit_undo_alerts(view)
+        await self._audit_step_alerts(view)
         if self._have_all_closed and self.operator.read_end(view) != self._end:
             self._contradict(Rule.LEDGER_DISAGREES, f"the saga was {self._end}, and has changed since")
         if self._have_all_closed:

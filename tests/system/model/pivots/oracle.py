@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from typing import Literal, TypeAlias
 
 from rescind.reconciliation import Alert
-from tests.support.exemptions import Exemption
 from tests.system.model.oracle import Rule, Violation, check_confirmations
 from tests.system.model.provider import Effect, Provider, is_about_unfinished_saga
 from tests.system.model.scenarios import PENDING_ALERT_SECONDS, SagaProgram, Step
@@ -92,12 +91,8 @@ class _Oracle:
                     yield Violation(Rule.DUPLICATE, f"{name} took effect twice")
 
     def _check_refunds(self) -> Iterator[Violation]:
-        """A lookup by key never sees manual work. `check_unguarded_repeats` requires an alert for its second refund."""
-        for call in (effect.call for effect in self._effects if effect.refunds > 1 and not effect.is_manual):
-            if not self._steps[call.step].has_lookup:
-                Exemption.BLIND_REFUND.excuse(self._provider.scenario.name)
-            else:
-                yield Violation(Rule.UNDONE_TWICE, f"{call.step} was refunded twice")
+        for call in (effect.call for effect in self._effects if effect.refunds > 1):
+            yield Violation(Rule.UNDONE_TWICE, f"{call.step} was refunded twice")
 
     def _check_undos(self) -> Iterator[Violation]:
         """The pivot counts even if its request arrived after the undo, because until then it may have taken effect."""

@@ -75,7 +75,7 @@ class SeriesDriver(Driver):
         await self._read_sagas()
         for saga in self.scenario.sagas if self._have_all_closed else ():
             view, end = self._views.get(saga.name), self._ends[saga.name]
-            await self._audit_undo_alerts(view)
+            await self._audit_step_alerts(view)
             self._contradictions += compare_steps(self.provider, saga, view)
             if self._operators[saga.name].read_end(view) != end:
                 self._contradict(Rule.LEDGER_DISAGREES, f"{saga.name} was {end}, and has changed since")

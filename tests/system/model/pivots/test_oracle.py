@@ -81,15 +81,15 @@ async def test_oracle_names_the_broken_rules(events: str, end: End | None, rule:
     assert {violation.rule for violation in find_pivot_violations(provider, saga, end)} == (rule or set())
 
 
-@pytest.mark.parametrize(("key", "rules"), [("rsc-1", {Rule.UNDONE_TWICE}), ("manual-1", set())])
-async def test_only_a_refund_that_the_lookup_cannot_see_may_be_repeated(key: str, rules: set[Rule]) -> None:
+@pytest.mark.parametrize("key", ["rsc-1", "manual-1"])
+async def test_second_refund_is_wrong_even_if_the_lookup_cannot_see_the_effect(key: str) -> None:
     step = Step(name="n1-a-0-0", kind="undoable", provider="keyless undo")
     groups = [Group(kind="sequence", members=[each]) for each in (step, _STEPS["ship"])]
     saga = SagaProgram(name="n1-a-0", groups=groups, ending="failure", pivot=_STEPS["ship"])
     provider = Provider(Scenario(name="n1", first=Program(shape="one saga", layout="single", sagas=[saga])))
     for action in ("apply", "remove", "remove"):
         await provider.handle(ProviderCall(action=action, step=step.name, key=key))
-    assert {violation.rule for violation in find_pivot_violations(provider, saga, "undone")} == rules
+    assert [each.rule for each in find_pivot_violations(provider, saga, "undone")] == [Rule.UNDONE_TWICE]
 
 
 @pytest.mark.parametrize(

@@ -8,6 +8,7 @@ from temporalio.common import RetryPolicy
 
 import rescind
 from rescind import idempotency_key
+from tests.compat.keywords import new_keywords
 from tests.system.applications.deploys.bank import Activities, book, find_payment, reverse
 
 ACTIVITIES = Activities(suffix=__package__)
@@ -54,6 +55,15 @@ async def find_by_order(order: str, amount: int, details: Details) -> Payment | 
     return found and Payment(found)
 
 
+def complete(options: dict) -> dict:
+    """Add the keywords that an edit's lookup, or its lack of one, requires."""
+    if options["lookup"]:
+        return new_keywords(lookup_by_key=options["lookup"] is find_by_key) | options
+    if options["idempotent"]:  # the undo's key settles its repeat
+        return new_keywords(creates=True) | options
+    return new_keywords(creates=True, undo_idempotent=False) | options
+
+
 BOTH = {
     "lookup": find_by_key,
     "idempotent": True,
@@ -61,8 +71,8 @@ BOTH = {
     "refused": ["RateLimited"],
     "max_provider_delay": timedelta(0),
 }
-CHARGE = rescind.undoable(charge, undo=refund, undo_retries=rescind.Retries(tries=1), **BOTH)
-PAYOUT = rescind.undoable(payout, undo=None, risk=rescind.Risk.HIGH, **BOTH)
+CHARGE = rescind.undoable(charge, undo=refund, undo_retries=rescind.Retries(tries=1), **complete(BOTH))
+PAYOUT = rescind.undoable(payout, undo=None, risk=rescind.Risk.HIGH, **complete(BOTH))
 
 
 async def call(saga, step, order, amount, text, *, queue, attempts):
