@@ -36,10 +36,15 @@ class ObjectVersions:
 
 
 def list_object_versions(s3: S3Client, bucket: str, key: str) -> ObjectVersions:
-    """Return up to 1,000 of the object's newest versions."""
-    response = s3.list_object_versions(Bucket=bucket, Prefix=key)
-    versions = [entry for entry in response.get("Versions", []) if entry.get("Key") == key]
-    deletions = [entry for entry in response.get("DeleteMarkers", []) if entry.get("Key") == key]
+    """Return all of the object's versions. S3 may end a page early, and lists longer keys with its prefix after it."""
+    versions = list[Any]()
+    deletions = list[Any]()
+    for page in s3.get_paginator("list_object_versions").paginate(Bucket=bucket, Prefix=key):
+        versions += [entry for entry in page.get("Versions", []) if entry.get("Key") == key]
+        deletions += [entry for entry in page.get("DeleteMarkers", []) if entry.get("Key") == key]
+        entries = [*page.get("Versions", []), *page.get("DeleteMarkers", [])]
+        if any(entry.get("Key") != key for entry in entries):
+            break
     return ObjectVersions(
         versions=tuple(entry.get("VersionId", "") for entry in versions),
         markers=tuple(entry.get("VersionId", "") for entry in deletions),

@@ -9,6 +9,7 @@ from botocore.exceptions import ClientError
 from rescind import Restoration
 from rescind.evidence import Conflict
 from rescind.tools._aws import get_error_code, require_enough_time_left
+from rescind.tools.s3._annotations import check_later_annotations
 from rescind.tools.s3._conditional_writes import (
     ObjectVersions,
     delete_conditionally,
@@ -86,6 +87,7 @@ def remove_version(
             f"the version {version} of {object_label(bucket, key)} has an Object Lock and cannot be deleted. "
             "Nothing was changed. Remove the lock, or keep the version"
         )
+    doubt = check_later_annotations(s3, bucket, key, version)
     require_enough_time_left()
     s3.delete_object(Bucket=bucket, Key=key, VersionId=version)
     if history.is_deleted:
@@ -97,7 +99,7 @@ def remove_version(
             f"the bucket is replicated and S3 does not replicate version deletions, so the version {version} of "
             f"{object_label(bucket, key)} remains in the destination bucket"
         )
-    return _compare_previous_version(s3, bucket, key, before) or Restoration.exact()
+    return _compare_previous_version(s3, bucket, key, before) or doubt or Restoration.exact()
 
 
 def _grade_rewritten_object(

@@ -12,6 +12,7 @@ from rescind import (
     Absent,
     Applied,
     Call,
+    Grade,
     Receipt,
     Request,
     Restoration,
@@ -25,6 +26,7 @@ from rescind import (
 from rescind.evidence import Conflict, Refused, before_writing
 from rescind.evidence.aws import proves
 from rescind.tools._aws import identify_s3, require_enough_time_left, s3_client
+from rescind.tools.s3._annotations import check_later_annotations, require_no_annotations
 from rescind.tools.s3._bucket_read import ExistingBucketName
 from rescind.tools.s3._conditional_writes import (
     is_versioning_enabled,
@@ -149,7 +151,9 @@ def restore_object(receipt: Receipt[PutObject, StoredObject]) -> Restoration:
             f"{object_label(result.bucket, result.key)} was modified after this step: "
             f"{'it was deleted' if current is None else 'it was overwritten or tagged'}. Nothing was changed"
         )
-    return restore_unversioned_object(s3, result.bucket, result.key, current, before)
+    doubt = check_later_annotations(s3, result.bucket, result.key)
+    restoration = restore_unversioned_object(s3, result.bucket, result.key, current, before)
+    return doubt if doubt and restoration.grade is not Grade.RESIDUE else restoration
 
 
 @activity.defn(no_thread_cancel_exception=True)
@@ -248,6 +252,7 @@ def _build_before_image(
             f"{object_label(request.bucket, request.key)} could not be restored by an undo: {current.restorable}. "
             "Nothing was written. Enable bucket versioning, or choose another key"
         )
+    require_no_annotations(s3, request.bucket, request.key)
     stored = load_tags_and_grants(s3, request.bucket, request.key, current).stored
     return ObjectBeforeImage(etag=current.etag, stored=stored, versions=False)
 
