@@ -10,7 +10,8 @@ belong to another VPC. An existing service keeps its settings. The tasks have no
 need a NAT gateway or VPC endpoints to pull the image.
 
 `healthy_within` limits how long the new tasks may take to become healthy. While a load balancer drains the old tasks,
-the step waits for up to twelve minutes from the start of the deployment. A rollback has the same limits.
+the step waits for up to twelve minutes from the start of the deployment. A rollback has the same limits. The
+tool refuses a service whose deployment strategy is not `ROLLING`, or whose bake time exceeds `healthy_within`.
 
 ECS resolves an image tag again for each deployment, so the tool records the digests of the running tasks. If a tag has
 moved, the undo deploys a copy of the previous revision that names those digests. If the tool cannot read the digests,
