@@ -3,7 +3,8 @@
 A step's system is the engine's ID. For Podman it is the host name and data directory, and if a proxy blocks `/info`,
 the engine's address.
 
-`container.deploy` does not replace a container with ports, resource limits or volumes, including those that its image
+`container.deploy` does not replace a container that has a setting which the new one would lack, such as a port, a
+resource limit, a label or a second network. Nor does it replace one with volumes, including those that its image
 declares. The undo restarts the previous container itself, so a moved tag does not affect it.
 """
 

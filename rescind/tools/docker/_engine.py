@@ -17,6 +17,7 @@ from rescind.evidence import Conflict, NothingHappened, Refused
 from rescind.tools._deployment import Unhealthy
 from rescind.tools._settings import settings
 from rescind.tools._system_names import format_address
+from rescind.tools.docker._lost_settings import find_lost_settings
 
 SERVICE_LABEL = "rescind.service"
 REVISION_LABEL = "rescind.revision"
@@ -25,11 +26,6 @@ KEY_LABEL = "rescind.key"
 _REQUEST_TIMEOUT_SECONDS = 10.0
 _POLL_SECONDS = 0.2
 _ACTIVE_STATUSES = ("running", "restarting", "paused")
-_UNSUPPORTED_HOST_OPTIONS = (
-    *("Binds", "Mounts", "VolumesFrom", "Tmpfs", "PortBindings", "Devices", "ExtraHosts"),
-    *("CapAdd", "CapDrop", "Privileged", "ReadonlyRootfs", "Memory", "NanoCpus"),
-)
-"""HostConfig options that a new revision would not inherit."""
 
 _UNAVAILABLE_OPERATION_STATUSES = (403, 404, 501)
 """A proxy in front of the engine's socket may allow only the operations on containers and images."""
@@ -200,12 +196,20 @@ def get_replaceable_container(client: docker.DockerClient, service: str) -> Cont
             f"the container {get_container_name(active[0])!r} of {service!r} is removed when it stops (--rm), so it "
             "could not be restored"
         )
-    if options := [name for name in _UNSUPPORTED_HOST_OPTIONS if active[0].attrs["HostConfig"].get(name)]:
-        raise Refused(
-            f"the container {get_container_name(active[0])!r} of {service!r} has options that its replacement would "
-            f"lose ({', '.join(options)}). Nothing was changed. Deploy it manually"
-        )
     return active[0]
+
+
+def require_settings_kept(
+    client: docker.DockerClient, previous: str, created: Container, service: str
+) -> None:
+    """Raise `Refused` if a container that is not started yet lacks a setting of the one that it is to replace."""
+    old = client.containers.get(previous)
+    image = client.images.get(old.attrs["Image"])
+    if lost := find_lost_settings(old.attrs, image.attrs, created.attrs):
+        raise Refused(
+            f"the container {get_container_name(old)!r} of {service!r} has settings that its replacement would lose "
+            f"({', '.join(lost)}), so deploy it manually"
+        )
 
 
 def require_deployment_unchanged(

@@ -45,6 +45,7 @@ from rescind.tools.docker._engine import (
     list_remaining_volumes,
     require_deployment_unchanged,
     require_no_mounts,
+    require_settings_kept,
     wait_until_healthy,
     was_started_after,
 )
@@ -187,6 +188,8 @@ def _replace_container(
             restart_policy=RESTART,
             use_config_proxy=False,
         )
+        if before.previous:
+            require_settings_kept(client, before.previous, deployed, request.service)
         deployed.start()
         _wait_for_healthy_container(deployed, request)
         if before.previous:

@@ -260,7 +260,14 @@ async def test_two_containers_of_one_service(client: docker.DockerClient) -> Non
 
 
 @pytest.mark.parametrize(
-    ("more", "called"), [({"volumes": ["data:/data"]}, "Binds"), ({"mem_limit": "64m"}, "Memory")]
+    ("more", "called"),
+    [
+        ({"volumes": ["data:/data"]}, "/data"),
+        ({"mem_limit": "64m"}, "Memory"),
+        ({"pids_limit": 100}, "PidsLimit"),
+        ({"user": "7"}, "User"),
+        ({"security_opt": ["no-new-privileges"]}, "SecurityOpt"),
+    ],
 )
 async def test_deploy_over_container_with_unsupported_options_is_rejected(
     client: docker.DockerClient, more: dict[str, Any], called: str
