@@ -32,10 +32,10 @@ def test_each_exemption_links_to_its_limit_and_is_used_by_a_judge() -> None:
 
 def test_summary_counts_each_case_of_each_worker_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(exemptions, "_totals", Counter())
-    Exemption.BLIND_CALL.excuse("outside a block")
+    Exemption.LATE_COPY.excuse("outside a block")
     for unit in ("runs", None):
         with count_exemptions(unit):
-            assert all(map(Exemption.BLIND_CALL.excuse, "aab"))
+            assert all(map(Exemption.LATE_COPY.excuse, "aab"))
     worker, terminal = SimpleNamespace(workeroutput={}), Mock()
     exemptions.pytest_sessionfinish(Mock(config=worker))
 
@@ -45,4 +45,4 @@ def test_summary_counts_each_case_of_each_worker_once(monkeypatch: pytest.Monkey
     for node in (first, second, second, SimpleNamespace()):
         exemptions.pytest_testnodedown(node)
     exemptions.pytest_terminal_summary(terminal)
-    assert [call.args[0].split()[:3] for call in terminal.line.mock_calls] == [["4", "runs", "BLIND_CALL:"]]
+    assert [call.args[0].split()[:3] for call in terminal.line.mock_calls] == [["4", "runs", "LATE_COPY:"]]

@@ -135,13 +135,15 @@ def _check_overruled_error(cell: Cell, provider: Provider, claim: Claim) -> Iter
 
     A call that is not idempotent is repeated only once the lookup has shown that its earlier attempt had no effect.
     """
-    mishaps = [each for each in cell.fault.write[:2] if each != "declined"]
+    mishaps = [each for each in cell.fault.write[:2] if each != "declined" or "bare" in cell.declared]
     if "not_idempotent" in cell.declared:
         mishaps = [each for each in mishaps if each != "lost request"][:1]
     has_failed = len(mishaps) > 1 or any(
         each in ("failed halfway", "broken halfway", "pending") for each in mishaps
     )
-    is_found = cell.declared.has_lookup and any(entry.author == "own" for entry in provider.entries)
+    is_found = cell.declared.has_lookup and any(
+        each.author == "own" and not each.is_pending for each in provider.entries
+    )
     has_succeeded = claim.is_committed or (cell.ending == "failure" and is_found)
     is_adopted = has_succeeded and "own" not in provider.answered_writes
     if claim.overruled_alerts != int(has_failed and is_adopted and "tool" not in cell.declared):

@@ -5,14 +5,15 @@
 and `explorer.py` lists the lives. `recording.py` keeps how they ended on 0.9.0.
 
 A life runs from the step's first call to the operator's last command. Every declaration gets one disturbance, and those
-that the manual recommends get two. Close variants of a fault, such as a 502, and errors that never end get no second
-one. Only the payment gets two with both HTTP errors and its own errors; the other steps get two with one of these
-kinds. The judge checks that:
+that the manual recommends or a refusal prints get two. Close variants of a fault, such as a 502, and errors that never
+end get no second one. Only the payment gets two with both HTTP errors and its own errors; the other steps get two with
+one of these kinds. The judge checks that:
 
-- no life ends with wrong books and without an alert about them, if a plain saga is right or 0.9.0 alerted;
-- a life with right books on 0.9.0 keeps its books and its workflow's result, and stays quiet if it was;
-- no undisturbed life alerts, and a step that is adopted from its lookup alerts after an error, but not after a lost
-  response.
+- no life ends with wrong books and without an alert about them, outside the limits in docs/reports/search.md;
+- a life with right books on 0.9.0 keeps its books and its workflow's result, and stays quiet if it was, unless that
+  release had guessed;
+- no undisturbed life alerts, and no setter erases a later change;
+- a step that is adopted from its lookup alerts, unless its only failure was one lost response.
 
 CI runs a sample, and the release check runs all lives. The search's output counts the new alerts by cause, and names
 the shortest life of each class. docs/reports/search.md has the counts of the lives that need an exemption.

@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-import rescind_dev  # noqa: F401  (it starts PostgreSQL, which the copy in an archive cannot)
+import rescind_dev  # It starts PostgreSQL, which the copy in an archive cannot.
 from tests.rescind.worker.search.declarations import Declaration, Shape, list_declarations
 from tests.rescind.worker.search.judge import list_violations
 from tests.rescind.worker.search.life import read_lives
@@ -52,6 +52,9 @@ async def _open_library(library: Path | None) -> AsyncGenerator[Callable[..., An
     """Import Rescind from `library`, and yield a function that creates an `Explorer`."""
     if library:
         sys.path.insert(0, str(Path.cwd() / library))
+        rescind_dev.__path__.append(
+            f"{sys.path[0]}/rescind_dev"
+        )  # A release also imports modules that are gone.
     import rescind  # noqa: PLC0415  (the path must be set first)
     from tests.rescind.worker.search import engine, explorer  # noqa: PLC0415  (likewise)
 
@@ -77,6 +80,8 @@ async def _search(arguments: argparse.Namespace) -> None:
 async def _record(patterns: list[str]) -> None:
     async with _open_library(RELEASE_ARCHIVE) as create_explorer:
         for declaration in list_declarations(*patterns):
+            if not declaration.is_recorded:
+                continue
             explorer = create_explorer(declaration, None, Recording())
             lives = [life async for life in explorer.search()]
             write_recording(declaration, lives)

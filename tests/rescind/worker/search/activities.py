@@ -23,8 +23,10 @@ from rescind import (
     idempotency_key,
     undoable,
 )
+from rescind._core.adapters._activity_context import get_current_attempt
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind.evidence import Refused, http
+from tests.compat.keywords import new_keywords
 from tests.rescind.worker.search.declarations import Declaration
 from tests.rescind.worker.search.plain_saga import UNDO_ATTEMPTS
 from tests.rescind.worker.search.provider import Answer
@@ -75,7 +77,9 @@ def _send(method: str, *arguments: str | None, decline: type[Exception] = Declin
 
 
 def declare(declaration: Declaration) -> Tool[Any, Any]:
-    """Return a new tool, which has not seen its lookup run."""
+    """Return a new tool."""
+    if declaration.provider == "setter":
+        return _declare_setter(declaration)
     return _declare_tool(declaration) if "tool" in declaration.traits else _declare_undoable(declaration)
 
 
@@ -100,6 +104,17 @@ async def refund_with_key(payment: str | None) -> None:
     _send("undo", payment, key)
 
 
+@activity.defn
+async def set_plan(order: str, plan: str) -> str | None:
+    if get_current_attempt().is_compensation:
+        return _send("undo", plan, None).payment
+    return _send("call", None).payment
+
+
+async def get_plan(order: str) -> str:
+    return _send("read_plan").payment
+
+
 def _create_lookup(declaration: Declaration) -> Callable[..., Any] | None:
     def to_result(answer: Answer) -> Any:
         if answer.kind == "partial" or (answer.payment and "explicit" in declaration.traits):
@@ -116,12 +131,29 @@ def _create_lookup(declaration: Declaration) -> Callable[..., Any] | None:
     return {"key": find_by_key, "args": find_by_order, "none": None}[declaration.lookup]
 
 
+def _build_common_options(declaration: Declaration) -> dict[str, Any]:
+    options = {"idempotent": declaration.is_idempotent, "undo_retries": Retries(tries=UNDO_ATTEMPTS)}
+    if "bare" in declaration.traits:
+        return options
+    return options | {"rejected": [Declined], "classify_error": http.proves}
+
+
+def _declare_setter(declaration: Declaration) -> Tool[Any, Any]:
+    options = _build_common_options(declaration)
+    undoable(set_plan, undo=set_plan, state=get_plan, restores="plan", acts_on=("plans/{order}",), **options)
+    return UNDOABLE_ACTIVITIES.pop("set_plan").tool
+
+
 def _declare_undoable(declaration: Declaration) -> Tool[Any, Any]:
-    options: dict[str, Any] = {"rejected": [Declined], "classify_error": http.proves}
-    if "catch-all" in declaration.traits:
-        options = {"rejected": [Declined, httpx.HTTPError]}
-    if declaration.provider != "unstated":
-        options["idempotent"] = declaration.is_idempotent
+    options = _build_common_options(declaration)
+    if declaration.lookup != "none":
+        options |= new_keywords(lookup_by_key=declaration.lookup == "key")
+    elif declaration.provider == "counter":
+        options["detect_conflicts"] = False
+    else:
+        options |= new_keywords(creates=True)
+    if (declaration.lookup, declaration.undo) == ("none", "keyless"):
+        options |= new_keywords(undo_idempotent=False)
     if declaration.provider == "named":
         options["effect_id"] = lambda args, _: args.order
     elif declaration.lookup == "args":
@@ -133,9 +165,8 @@ def _declare_undoable(declaration: Declaration) -> Tool[Any, Any]:
         undo_args=lambda _, payment: [payment],
         lookup=_create_lookup(declaration),
         authoritative_lookup="authoritative" in declaration.traits,
-        undoes_remainder=declaration.undoes_remainder,
+        undoes_remainder=declaration.undoes_remainder and "bare" not in declaration.traits,
         undo_if_unsure=declaration.undo == "unsure",
-        undo_retries=Retries(tries=UNDO_ATTEMPTS),
         **options,
     )
     return UNDOABLE_ACTIVITIES.pop(forward.__name__).tool

@@ -63,7 +63,7 @@ class Conversation:
         self._node = self._node.follow(answer)
         self.log(f"{method}({', '.join(map(str, arguments))}) -> {answer}")
         if isinstance(answer, Answer) and answer.kind in ("killed", "endless"):
-            self._interruption = answer.kind, Snapshot(self._engine.save().number)
+            self._interruption = answer.kind, Snapshot(self._engine.save().number, self._engine.now)
             return Answer("timeout")
         return answer
 
@@ -87,6 +87,6 @@ class Conversation:
             assert not self._given_answers, "the operation asked more questions before"
             self._node.operations[number] = self._interruption or ending
         self._given_answers, self._interruption = [], None
-        self._engine.now += _OPERATION_SECONDS
         result, self._snapshot = self._node.operations[number]
+        self._engine.now = self._snapshot.now + _OPERATION_SECONDS
         return result

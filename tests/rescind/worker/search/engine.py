@@ -8,14 +8,16 @@ import sys
 import time
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 import psycopg
 
 from rescind import Catalogue
+from rescind._core.adapters import _result_checks
 from rescind._core.ledger import _install, _pool
 from rescind._core.reconciliation import _activities as reconciliation
-from rescind._core.worker import _last_look, _step_notices
+from rescind._core.worker import _step_notices
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind.ledger import install
 from rescind_dev._temporary import TemporaryPostgres
@@ -34,9 +36,10 @@ _SAVES_PER_VACUUM = 300
 
 
 class Snapshot(NamedTuple):
-    """The number under which the ledger's rows are saved, and what the worker remembers. The default is empty."""
+    """The number under which the ledger's rows are saved, the time, and what the worker remembers."""
 
     number: int = 0
+    now: float = 0
     broken_lookups: frozenset[str] = frozenset()
 
 
@@ -57,6 +60,11 @@ class Engine:
         """Stand in for `time.monotonic`."""
         return START_TIME + self.now
 
+    async def sleep(self, seconds: float) -> None:
+        """Stand in for `asyncio.sleep` between two reads of `state`."""
+        self.now += max(seconds, 0)
+        self._set_ledger_clock()
+
     async def execute(self, statement: str, parameters: Sequence[str | None], **_: Any) -> bytes:
         """Stand in for the ledger's pool, because one blocking connection is several times as fast."""
         return self.sql.execute(statement, parameters, prepare=True).fetchone()[0] or b"null"
@@ -67,19 +75,22 @@ class Engine:
         self.sql.execute("select save_snapshot($1)", [self._saves])
         if self._saves % _SAVES_PER_VACUUM == 0:
             self.sql.execute("vacuum " + ", ".join(f"rescind.{table}" for table in self._tables))
-        return Snapshot(self._saves, frozenset(self.runtime.broken_lookups))
+        return Snapshot(self._saves, self.now, frozenset(self.runtime.broken_lookups))
 
     def load(self, snapshot: Snapshot) -> None:
         """Return to a saved state, and set the ledger's clock to `now`."""
         if snapshot.number != self._loaded:
             self._loader.execute("select load_snapshot(%s)", [snapshot.number])
         self._loaded = None
-        self.sql.execute("select setval('clock', $1)", [round(self.monotonic() * 1e6)])
+        self._set_ledger_clock()
         self.runtime.broken_lookups.clear()
         self.runtime.broken_lookups.update(snapshot.broken_lookups)
 
     def drop_snapshots(self) -> None:
         self.sql.execute("truncate snapshot")
+
+    def _set_ledger_clock(self) -> None:
+        self.sql.execute("select setval('clock', $1)", [round(self.monotonic() * 1e6)])
 
     def _create_snapshot_functions(self) -> None:
         def for_each_table(template: str, separator: str = ", ") -> str:
@@ -138,9 +149,16 @@ def _patch_worker(engine: Engine) -> None:
         """No server runs a workflow in the background."""
 
     _step_notices._send = send_notice
-    _last_look._start_workflow = skip_last_look
+    if last_look := sys.modules.get("rescind._core.worker._last_look"):  # Releases up to 0.11.0 lack it.
+        last_look._start_workflow = skip_last_look
     reconciliation.skip_backoff = skip_backoff
     engine.runtime.ledger._execute = engine.execute
+    _result_checks.asyncio = SimpleNamespace(sleep=engine.sleep)
+    timed = (
+        "rescind._core.worker.",
+        "rescind._core.adapters._result_checks",
+        "rescind._core.adapters._setters",
+    )
     for name, module in list(sys.modules.items()):
-        if name.startswith("rescind._core.worker.") and vars(module).get("time") is time:
+        if name.startswith(timed) and vars(module).get("time") is time:
             module.time = engine

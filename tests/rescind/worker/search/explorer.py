@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncIterator, Sequence
 
-from tests.rescind.worker.search.activities import declare
 from tests.rescind.worker.search.conversation import Conversation, Node
 from tests.rescind.worker.search.declarations import Declaration, Shape, get_depth, list_shapes
 from tests.rescind.worker.search.engine import Engine
@@ -21,7 +20,7 @@ class Explorer:
         self, engine: Engine, declaration: Declaration, depth: int | None, recording: Recording
     ) -> None:
         self._engine, self._declaration, self._depth, self._recording = engine, declaration, depth, recording
-        self._worker = Worker(engine, declare(declaration), is_undoable="tool" not in declaration.traits)
+        self._worker = Worker(engine, declaration)
         self._tree = Node()
 
     async def search(self) -> AsyncIterator[Life]:
@@ -48,7 +47,7 @@ class Explorer:
         return self._describe(world, entries)
 
     async def _warm_up(self) -> None:
-        """A worker learns whether a lookup reads its key, so the first life would differ from the others."""
+        """An earlier release learns whether a lookup reads its key, so the first life would differ from the others."""
         self._engine.drop_snapshots()
         world = self._create_world(list_shapes(self._declaration)[0], ())
         await Workflows(self._worker, Conversation(self._engine, world, Node())).run()

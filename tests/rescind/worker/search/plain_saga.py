@@ -28,13 +28,17 @@ class PlainSaga:
 
     def run(self) -> str:
         """Return the state of the books."""
-        kind, payment = ("ok", self._ask("work_manually")) if self._ask("start") else self._call()
+        is_manual = self._ask("start")
+        old_plan = self._world.provider.plan
+        kind, payment = ("ok", self._ask("work_manually")) if is_manual else self._call()
         if kind == "endless":
             return "unfinished"
         if payment:
             self._now += WORK_SECONDS
         is_committed = self._ask("choose_ending", payment) == "commit"
-        if not is_committed and (payment or self._world.declaration.undo == "unsure"):
+        if not is_committed and self._world.declaration.provider == "setter":
+            self._compensate(old_plan)
+        elif not is_committed and (payment or self._world.declaration.undo == "unsure"):
             self._compensate(payment)
         self._ask("close_workflow", "committed" if is_committed else "undone")
         return self._world.read_books()

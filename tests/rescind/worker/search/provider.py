@@ -21,7 +21,7 @@ class Answer(NamedTuple):
         kind: `ok`, `partial`, an HTTP status, `timeout`, `disconnected`, or one of the activity's own errors: a
             retryable `error`, a non-retryable `final` one, or `declined`, which is listed in `rejected`. The worker may
             also be `killed`, and `endless` ends a life whose call would be retried for ever.
-        payment: The ID of the payment that was made or found.
+        payment: The ID of the payment that was made or found, or the plan that was read.
     """
 
     kind: str
@@ -67,6 +67,9 @@ _ENDLESS_FAULTS = ("broken-before", "broken-after")
 _LONE_CALL_FAULTS = ("disconnected", "502", "503", "503s", "504s", *_ENDLESS_FAULTS)
 _REFUSALS = {"409": "409", "exists": "final", "listed-exists": "declined"}
 
+OLD_PLAN, NEW_PLAN, OUTSIDE_PLAN = "free", "pro", "team"
+"""A setter's values. An active payment stands for the new one."""
+
 _LATE_SECONDS = 20
 """A late request arrives within the delay that the manual assumes."""
 
@@ -102,6 +105,7 @@ class Provider:
         moment: The latest event other than a lookup. A lookup's point is named after it, so that a version of Rescind
             that looks once more does not rename all later points.
         recovers_by_itself: An outage of the lookup ends without an operator.
+        has_outside_plan: A setter has the value that somebody else has written.
     """
 
     def __init__(self, declaration: Declaration, shape: Shape, script: Script) -> None:
@@ -109,7 +113,7 @@ class Provider:
         self.payments: list[Payment] = []
         self.faults: dict[str, Fault] = {}
         self.moment = "start"
-        self.recovers_by_itself = False
+        self.recovers_by_itself = self.has_outside_plan = False
         self._now = self._lookup_failed_at = 0.0
         self._counts = Counter[str]()
         self._refund_keys: set[str] = set()
@@ -133,11 +137,16 @@ class Provider:
         return Answer("ok", payment.id)
 
     def undo(self, payment: str | None, key: str | None) -> Answer:
-        """Run the compensation."""
+        """Run the compensation. That of a setter receives a plan instead of a payment."""
         self.mark_moment("undo")
         is_by_order = self._declaration.provider == "named" or self._declaration.undo == "unsure"
         targets = [each for each in self.payments if is_by_order or payment in (None, each.id)]
+        if self._declaration.provider == "counter":
+            targets = self.payments[-1:]
         try:
+            if self._declaration.provider == "setter":
+                self._request("refund", key, lambda: self._set_plan(payment))
+                return Answer("ok")
             if self._shape.undo_writes == "two":
                 self._request("cancel", key, lambda: self._cancel(targets))
             self._request("refund", key, lambda: self._refund(targets, key))
@@ -159,6 +168,17 @@ class Provider:
             return Answer("ok")
         is_partial = self._shape.writes == "partial" and not found[-1].is_complete
         return Answer("partial" if is_partial else "ok", found[-1].id)
+
+    def read_plan(self) -> Answer:
+        """Run a setter's `state`, which fails as a lookup does."""
+        kind = self.find(None).kind
+        return Answer(kind, self.plan if kind == "ok" else None)
+
+    @property
+    def plan(self) -> str:
+        if self.has_outside_plan:
+            return OUTSIDE_PLAN
+        return NEW_PLAN if any(each.is_active for each in self.payments) else OLD_PLAN
 
     def add_payment(self, key: str | None = None, *, is_complete: bool = True) -> Payment:
         """The ID looks generated, because Rescind compares only such results."""
@@ -238,7 +258,7 @@ class Provider:
         return "final" if has_written else "declined"
 
     def _create(self, key: str | None) -> Payment:
-        declaration = self._declaration
+        declaration, self.has_outside_plan = self._declaration, False
         if declaration.provider == "keys":
             same = [payment for payment in self.payments if payment.key == key]
         else:
@@ -249,6 +269,13 @@ class Provider:
         if same and declaration.is_idempotent:
             return same[0]
         return self.add_payment(key, is_complete=self._shape.writes == "one")
+
+    def _set_plan(self, plan: str | None) -> None:
+        if plan == NEW_PLAN:
+            self._create(None)
+        else:
+            self._refund(self.payments, None)
+        self.has_outside_plan = plan == OUTSIDE_PLAN
 
     def _cancel(self, payments: list[Payment]) -> None:
         for payment in payments:

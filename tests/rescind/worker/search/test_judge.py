@@ -25,33 +25,37 @@ def _build_life(events: str = "", name: str = _PAYMENT, *, twin: Ending | None =
     ("events", "is_accepted"),
     [
         ("keys:forgotten undo:400 find:nothing", True),
-        ("work:manual undo:declined find:nothing", True),
+        ("work:manual undo:declined find:nothing", False),
         ("keys:forgotten undo:403 find:nothing", False),
         ("keys:forgotten undo:timeout undo:400 find:nothing", False),
         ("keys:forgotten undo:400 find:500", False),
         ("undo:400 find:nothing", False),
         ("undo:429 find:ok keys:forgotten find:nothing", True),
+        ("alert:in_doubt keys:forgotten find:nothing", True),
+        ("keys:forgotten find:nothing", False),
         ("find:ok undo:429 find:500 keys:forgotten find:nothing", False),
     ],
 )
 def test_effect_may_remain_quietly_only_within_a_limit(events: str, is_accepted: bool) -> None:
     life = _build_life(f"call:ok step:ok {events}", books="effect remains")
     assert (list_violations(life) == []) is is_accepted
+    assert list_violations(life._replace(declaration=Declaration.parse("keys/key/keyed/days")))
 
 
 @pytest.mark.parametrize(
     ("calls", "must_alert"),
     [
-        ("500", False),
+        ("500", True),
         ("timeout 409 409", False),
-        ("504 504 504", False),
+        ("504", False),
+        ("504 504", True),
         ("429 timeout", False),
         ("500 503", True),
         ("error", True),
         ("error timeout", True),
     ],
 )
-def test_adopted_step_alerts_only_if_no_response_was_lost(calls: str, must_alert: bool) -> None:
+def test_adopted_step_is_quiet_only_after_one_lost_response(calls: str, must_alert: bool) -> None:
     events = " ".join(f"call:{answer}" for answer in calls.split()) + " step:ok"
     quiet = _build_life(events, books="half committed")
     alerted = _build_life(events, books="half committed", alerts=["overruled-error"], twin=quiet.ending)
@@ -63,6 +67,41 @@ def test_classifier_excuses_only_a_step_whose_attempts_all_counted_as_absent() -
     name = f"{_PAYMENT} complete#1:429"
     assert not list_violations(_build_life("call:429 call:400 step:failed", name, books="effect remains"))
     assert list_violations(_build_life("call:429 call:ok step:ok", name, books="effect remains"))
+
+
+def test_first_call_that_is_declined_must_alert_if_its_lookup_finds_the_write() -> None:
+    life = _build_life(
+        "call:400 find:ok step:failed", f"{_PAYMENT} complete#1:decline", books="effect remains"
+    )
+    assert list_violations(life)
+
+
+def test_wrong_books_need_a_limit_even_where_a_plain_saga_is_wrong_too() -> None:
+    life = _build_life("undo:timeout undo:ok", books="refunded twice")._replace(plain_books="refunded twice")
+    assert list_violations(life)
+    assert not list_violations(life._replace(events=["refund:support", "undo:ok"]))
+
+
+@pytest.mark.parametrize(
+    ("declared", "events", "is_accepted"),
+    [
+        ("nokeys/none/keyless", "undo:timeout", True),
+        ("nokeys/none/keyless", "undo:429", False),
+        ("nokeys/key/keyless", "undo:timeout find:ok", False),
+        ("keys/none/keyed", "undo:timeout", False),
+    ],
+)
+def test_undo_may_newly_need_an_operator_only_if_its_repeat_was_a_guess(
+    declared: str, events: str, is_accepted: bool
+) -> None:
+    life = _build_life(events, f"{declared} one/one/http", result="incomplete", alerts=["final"], twin=_RIGHT)
+    assert (list_violations(life) == []) is is_accepted
+
+
+def test_only_a_tool_may_close_half_an_undo_by_refusing_its_repeat() -> None:
+    events, tool = "undo:error undo:declined find:nothing", "nokeys/key/remainder/tool one/two/own"
+    assert not list_violations(_build_life(events, tool, books="refund missing"))
+    assert list_violations(_build_life(events, books="refund missing"))
 
 
 def test_alert_excuses_only_the_mistake_that_it_names() -> None:
@@ -99,11 +138,11 @@ def test_share_of_new_alerts_counts_each_right_and_quiet_life_once() -> None:
 
 
 def test_twin_ignores_the_entries_that_the_release_never_reached() -> None:
-    recording = Recording.read(Declaration.parse("keys/key/keyed/catch-all"))
+    recording = Recording.read(Declaration.parse("keys/none/keyed"))
     twin = recording.find_twin(Shape("one", "one", "http"), ["create#9:429", "ending#1:commit"])
     assert twin == _RIGHT._replace(disturbances=0, result="committed")
 
 
 def test_exactly_the_searched_declarations_are_recorded() -> None:
-    paths = sorted(map(get_recording_path, list_declarations("*")))
+    paths = sorted(get_recording_path(each) for each in list_declarations("*") if each.is_recorded)
     assert paths == sorted(paths[0].parent.iterdir())

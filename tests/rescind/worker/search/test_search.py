@@ -1,4 +1,4 @@
-"""No life of a step is worse than that of a plain saga, or than it was on 0.9.0."""
+"""No life of a step ends wrongly without an alert, outside the known limits, or is worse than it was on 0.9.0."""
 
 import subprocess
 import sys
@@ -18,11 +18,12 @@ _ROOT = Path(__file__).parents[4]
 _SAMPLE = (
     "keys/key/keyed",
     "keys/key/keyed/forgets",
-    "keys/key/keyed/catch-all*",
     "nokeys/key/keyless/manual",
     "nokeys/key/remainder/tool",
     "named/args/remainder",
+    "nokeys/none/keyless/bare",
 )
+_SETTER = "setter/state/remainder/bare"
 
 
 def _split_search() -> dict[str, list[str]]:
@@ -58,7 +59,7 @@ def _check_lives(lives: list[Life]) -> None:
 
 
 def test_sample_of_lives_breaks_no_rule(tmp_path: Path) -> None:
-    _check_lives(_search(tmp_path, "--depth", "1", *_SAMPLE))
+    _check_lives(_search(tmp_path, "--depth", "1", *_SAMPLE, _SETTER))
 
 
 @pytest.mark.release
@@ -79,10 +80,10 @@ def test_search_finds_the_known_faults_of_an_earlier_release(tmp_path: Path) -> 
     archive = RELEASE_ARCHIVE.with_name("rescind-0.8.0.zip")
     lives = _search(tmp_path, "--library", archive, "--depth", "1", *_SAMPLE)
     assert Report(lives).violations.keys() >= {
-        "silently wrong where a plain saga is right: half committed",
-        "silently wrong where a plain saga is right: effect remains",
+        "silently wrong where 0.9.0 was not: half committed",
+        "silently wrong: effect remains",
         "a step is adopted after an error without an alert",
-        "a keyless refund of manual work is repeated without an alert",
+        "a keyless refund of manual work is repeated",
     }
 
 

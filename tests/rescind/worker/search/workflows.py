@@ -15,7 +15,7 @@ from temporalio.contrib.pydantic import pydantic_data_converter
 from temporalio.exceptions import ApplicationError
 from temporalio.testing import ActivityEnvironment
 
-from rescind import Catalogue, Risk, Tool
+from rescind import Catalogue, Risk
 from rescind._core.failover import _watcher
 from rescind._core.failover._ledger_calls import RestoredStep
 from rescind._core.ledger._recovery import Extent
@@ -39,15 +39,18 @@ from rescind._core.worker._origin import OriginHeaders
 from rescind._core.worker._settle import create_generic_settle_activity
 from rescind._core.worker._undo import create_undo_activity
 from rescind.evidence._classification import AttemptOutcome
-from tests.rescind.worker.search.activities import ask_world
+from tests.rescind.worker.search.activities import ask_world, declare
 from tests.rescind.worker.search.conversation import Conversation
+from tests.rescind.worker.search.declarations import Declaration
 from tests.rescind.worker.search.engine import NAMESPACE, Engine
 from tests.rescind.worker.search.plain_saga import OPERATOR_SECONDS, WORK_SECONDS, compute_backoff
+from tests.rescind.worker.search.provider import NEW_PLAN
 
 _ORDER, _RUN, _STEP, _QUEUE = "orderabc", "run", "charge#1", "test"
 _SAGA = f"{_ORDER}/{_RUN}"
 _PIVOT_KEY = f"{_SAGA}/pivot"
 _HOLD_SECONDS = 1800
+_DAY_SECONDS = 86400
 _MAX_ATTEMPTS = 90
 
 _POLL_SECONDS = {"InFlight": 31, "EffectRemains": 31, "LookupFailed": 160}
@@ -92,10 +95,13 @@ class _Client:
 
 
 class Worker:
-    """The activities of one tool."""
+    """The activities of one declaration. `extra_seconds` lengthens the saga, and each wait for the operator."""
 
-    def __init__(self, engine: Engine, tool: Tool[Any, Any], *, is_undoable: bool) -> None:
-        self.engine, self.tool, self.is_undoable = engine, tool, is_undoable
+    def __init__(self, engine: Engine, declaration: Declaration) -> None:
+        tool = declare(declaration)
+        self.engine, self.tool, self.is_undoable = engine, tool, "tool" not in declaration.traits
+        self.request = {"order": _ORDER} | ({"plan": NEW_PLAN} if declaration.provider == "setter" else {})
+        self.extra_seconds = _DAY_SECONDS if "days" in declaration.traits else 0
         self.runtime = engine.runtime.with_catalogue(Catalogue([tool]))
         self.forward = create_forward_activity(tool, self.runtime)
         self.settle = create_generic_settle_activity(self.runtime)
@@ -151,7 +157,7 @@ class Workflows:
         except _EndlessRetries:
             return
         if payment:
-            self._engine.now += WORK_SECONDS
+            self._engine.now += WORK_SECONDS + self._worker.extra_seconds
         ending = self._ask("choose_ending", payment)
         if ending == "commit":
             await self._run_once(self._commit, is_manual)
@@ -202,7 +208,7 @@ class Workflows:
         """Return the payment, or None if the step fails."""
         tries = 0 if self._worker.is_undoable else None
         params = self._build_input(
-            ForwardInput, request={"order": _ORDER}, tries=tries, resources=(), **fields
+            ForwardInput, request=self._worker.request, tries=tries, resources=(), **fields
         )
         ending = await self._run_activity(self._worker.forward, params)
         if isinstance(ending, _Failure):
@@ -233,7 +239,7 @@ class Workflows:
         """Alert the operator, and do what they say. Return False if they leave the step as it is."""
         problem = "unrepeated" if step.is_unrepeated else step.how.value
         self._log(f"    listed as {problem}: {step.known}")
-        self._engine.now += OPERATOR_SECONDS
+        self._engine.now += OPERATOR_SECONDS + self._worker.extra_seconds
         is_retried = step.is_retried_automatically and not step.is_unrepeated
         command, payment = self._ask("answer_alert", problem, is_retried)
         if command == "leave":
@@ -319,7 +325,7 @@ class Workflows:
         step = RestoredStep(
             tool=self._worker.tool.name,
             origin=origin.model_dump(mode="json"),
-            request={"order": _ORDER},
+            request=self._worker.request,
             state="applied",
             result={"value": payment},
             activity_attempts=1,

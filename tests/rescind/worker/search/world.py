@@ -11,7 +11,7 @@ _MAX_ALERTS = 12
 
 
 class Question(NamedTuple):
-    """The call of a method of `World`, or of the provider's `call`, `undo` or `find`, at a second of the life."""
+    """The call of a method of `World`, or of the provider's activities, at a second of the life."""
 
     time: float
     method: str
@@ -33,7 +33,7 @@ class World:
 
     def answer(self, question: Question) -> Any:
         self.provider.advance_to(question.time)
-        if question.method not in ("call", "undo", "find"):
+        if question.method not in ("call", "undo", "find", "read_plan"):
             return getattr(self, question.method)(*question.arguments)
         answer = getattr(self.provider, question.method)(*question.arguments)
         is_missing = question.method == "find" and answer == ("ok", None)
@@ -54,9 +54,10 @@ class World:
         """Return `manual` if the step will be declined past a pivot, and an operator will do its work."""
         declaration = self.declaration
         # A compensation that goes by the order would be declared wrongly beside an effect that no lookup can record.
-        is_named = declaration.provider == "named"
-        can_exist = declaration.lookup != "none" if is_named else declaration.undo != "unsure"
-        choices = ("manual", "existed") if can_exist else ("manual",)
+        can_exist = declaration.provider == "named" or declaration.undo != "unsure"
+        # Only a listed decline lets a step fail without a lookup, and a setter's manual work has no old value.
+        can_be_manual = "bare" not in declaration.traits and declaration.provider != "setter"
+        choices = ["manual"] * can_be_manual + ["existed"] * can_exist
         choice = "manual" if "manual" in declaration.traits else self.script.disturb("start", *choices)
         if choice == "existed":
             self._earlier = self.provider.add_payment()
@@ -93,10 +94,11 @@ class World:
         self.result = outcome if self._returned else f"failed-{outcome}"
 
     def pass_time(self, point: str) -> None:
-        """Let the provider forget its keys, a reservation expire, or support refund the payment."""
+        """Let the provider forget its keys, a reservation expire, or support refund the payment or change the plan."""
         traits = self.declaration.traits
         can_forget = self.provider.has_keys() and "authoritative" not in traits and "tool" not in traits
-        if can_forget and ("forgets" in traits or self.script.disturb(f"{point}-keys", "forgotten")):
+        choose = self.script.decide if "days" in traits else self.script.disturb
+        if can_forget and ("forgets" in traits or choose(f"{point}-keys", "forgotten")):
             self.events.append("keys:forgotten")
             self.provider.forget_keys()
         # Reservations expire every day, so that is no disturbance.
@@ -106,6 +108,9 @@ class World:
             self.refund_manually("expiry")
         if self._unrefunded and self.script.disturb(f"{point}-support", "refunds"):
             self.refund_manually("support")
+        if self.declaration.provider == "setter" and self.script.disturb(f"{point}-plan", "changed"):
+            self.refund_manually("outsider")
+            self.provider.has_outside_plan = True
 
     # The operator, who sees the true books and picks any command that the alert offers for them
 
@@ -167,6 +172,8 @@ class World:
         self.provider.advance_to(math.inf)
         if self.result == "unfinished":
             return "unfinished"
+        if "refund:outsider" in self.events:
+            return "right" if self.provider.has_outside_plan else "later change erased"
         if self._earlier and not self._earlier.is_active:
             return "earlier effect removed"
         if any(payment.refunds > 1 for payment in self._own_payments):
@@ -176,7 +183,7 @@ class World:
             if active:
                 return "effect remains"
             return "refund missing" if self._unrefunded else "right"
-        if self._earlier and self.declaration.provider == "named":
+        if self._earlier and self.declaration.provider in ("named", "setter"):
             active = [self._earlier]
         if [payment.id for payment in active] != [self._returned]:
             return "charged twice" if len(active) > 1 else "committed without its effect"
