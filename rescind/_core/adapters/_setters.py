@@ -16,6 +16,7 @@ reads its own write does not replace it. The *requested* value is the call's arg
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -247,9 +248,16 @@ def _iter_parts(value: JsonValue) -> Iterator[JsonValue]:
 
 
 def _normalize(value: JsonValue) -> JsonValue:
-    """Return a canonical value with only the letters and digits of its strings, in lower case."""
+    """Return a canonical value with only the letters and digits of its strings, in lower case.
+
+    A string that is a number keeps its value instead, so that "-5" differs from "5", and "1.50" from "15.0".
+    """
     if isinstance(value, dict):
         return {name: _normalize(item) for name, item in value.items()}
     if isinstance(value, list):
         return [_normalize(item) for item in value]
-    return "".join(filter(str.isalnum, value.casefold())) if isinstance(value, str) else value
+    if not isinstance(value, str):
+        return value
+    if number := re.fullmatch(r"(-?\d+)(?:\.(\d*?)0*)?", value):
+        return f"{number[1]}.{number[2]}" if number[2] else number[1]
+    return "".join(filter(str.isalnum, value.casefold()))

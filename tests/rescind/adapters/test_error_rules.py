@@ -558,7 +558,8 @@ def test_timeout_needs_a_request_that_was_sent_and_then_abandoned(error, expecte
     [
         (ErrorKind.SERVER_ERROR, "http_500 http_503 wrapped_500 no_field"),
         (ErrorKind.CONFLICT, "http_409 exists"),
-        (ErrorKind.DENIAL, "http_401 http_404 sdk_422 unproven_403"),
+        (ErrorKind.DENIAL, "http_401 http_404 unproven_403"),
+        (ErrorKind.DECLINE, "sdk_422"),
         (ErrorKind.OTHER, "http_303 http_408 http_425 http_429 http_502 http_504 lost odd"),
     ],
 )

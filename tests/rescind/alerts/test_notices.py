@@ -53,12 +53,6 @@ NOTICES = {
         "undone-results",
         ["pay#1", "first/run", "pay#2", "second/run", f"`rescind undo {SAGA}`"],
     ),
-    "a removal that may be harmless": (
-        worded("unchecked-removal/add#1"),
-        Severity.LOW,
-        "unchecked-removal/add",
-        [],
-    ),
     "a repeat that may be harmless": (
         worded("unreviewed-repeat/pay#again"),
         Severity.LOW,

@@ -60,7 +60,8 @@ async def test_step_that_fails_after_its_lookup_raises_the_providers_error(
     undoable(run_container, undo=remove_container, lookup=find_container, **options)
     async with app.serve(run_container, remove_container):
         assert await app.run(in_saga(body, fail=True)) == "Later"
-    assert (errors[-1].type, containers, notices) == ("ApiError", [], [])
+    assert (errors[-1].type, containers) == ("ApiError", [])
+    assert notices == (["undone-decline"] if status == 400 else [])
     assert "the port is taken" in errors[-1].message
 
 
