@@ -57,6 +57,9 @@ IS_KEY_USED_ACTIVITY = ActivitySpec("rescind.is_key_used", SagaRef, bool, wait_f
 FIND_UNCLAIMED_STEPS_ACTIVITY = ActivitySpec(
     "rescind.find_unclaimed_steps", BeginUnwindInput, BeginUnwindResult
 )
+PAUSED_AFTER_COMMIT = "PausedAfterCommit"
+"""The failure type of a workflow task that fails before a final commit is recorded. Its detail lists the saga IDs."""
+
 SEND_NOTICE_ACTIVITY: ActivitySpec[Notice, None] = ActivitySpec("rescind.send_notice", Notice, None)
 
 SEAL_ACTIVITY_NAME = "rescind.seal"

@@ -28,6 +28,7 @@ from rescind._core.protocol._payloads import ActivitySpec, SagaRef
 from rescind._core.protocol._states import RecordState, SagaState
 from rescind._core.reconciliation._payloads import action_rejected_error
 from rescind._core.saga._scheduling import StepQueues, start_internal_activity
+from rescind._core.temporal_reads._paused_commits import has_unrecorded_commit
 from rescind._core.temporal_reads._workflow_status import (
     SagaWorkflowState,
     describe_owner_workflow,
@@ -164,18 +165,22 @@ async def _authorize_and_record(runtime: WorkerRuntime, params: KeepSagaInput) -
 
 
 async def _is_unfinished(runtime: WorkerRuntime, saga: str) -> bool:
-    """Return whether the workflow has left the saga past its pivot. If no sweep has recorded that yet, record it."""
+    """Return whether the workflow has left the saga past its pivot, or after a final commit that was not recorded.
+
+    If no sweep has recorded the former yet, record it.
+    """
     ledger = runtime.ledger
     saga_id = runtime.ledger_saga_id(saga)
     if await ForwardSagas(ledger).was_left_unfinished(saga_id):
         return True
     for row in await ledger.look_again([saga_id]):
-        if not row.pivot:
-            continue
         owner = await describe_saga_owner(get_client(), saga, row)
-        if owner.state is not SagaWorkflowState.RUNNING:
-            await ledger.stop_saga(saga_id)
-            return True
+        if owner.state is SagaWorkflowState.RUNNING:
+            continue
+        if not row.pivot:
+            return await has_unrecorded_commit(get_client(), ledger, row, owner)
+        await ledger.stop_saga(saga_id)
+        return True
     return False
 
 

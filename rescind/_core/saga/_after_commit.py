@@ -6,6 +6,9 @@ then waits until nothing else can run. If the block or the workflow has not ende
 `commit(final=True)` schedules nothing itself, because it cannot know whether the block continues, and so whether the
 saga must keep its locks. The seal starts at the workflow's next wait, call or error, or when the block exits. Once the
 history has scheduled the seal, the sweeper finishes it if the workflow does not.
+
+If a bug fails the workflow task first, Temporal discards the seal, and records only the task's failure. That failure
+therefore names the saga, so that a termination does not undo it. See `temporal_reads/_paused_commits.py`.
 """
 
 from __future__ import annotations
@@ -13,9 +16,12 @@ from __future__ import annotations
 import asyncio
 
 from temporalio import workflow
+from temporalio.api.failure.v1 import Failure
+from temporalio.converter import PayloadConverter
 
+from rescind._core.protocol._saga_activities import PAUSED_AFTER_COMMIT
 from rescind._core.saga._block import SagaBlock
-from rescind._core.saga._registry import ensure_registry
+from rescind._core.saga._registry import SagaRegistry, ensure_registry
 
 _warned_workflow_types: set[str] = set()
 
@@ -48,6 +54,35 @@ def watch_what_follows(block: SagaBlock, *, should_warn: bool) -> None:
 
     # `find_dropped_steps` needs the handle, so that it does not take this callback for a task that could start a step.
     block.context.commit_callback = asyncio.get_running_loop().call_soon(start)
+
+
+def mark_pause_after_commit(failure: Failure, report_handler: object) -> None:
+    """Wrap a workflow task's failure in `PAUSED_AFTER_COMMIT` if the ledger may lack a final commit of the run.
+
+    This runs outside the workflow's event loop, where `find_registry` cannot read the handler of the report query.
+    """
+    registry = getattr(report_handler, "__self__", None)
+    if not isinstance(registry, SagaRegistry):
+        return
+    sagas = [block.context.saga for block in registry.get_unfinished() if _has_final_commit(block)]
+    if not sagas:
+        return
+    wrapper = Failure(message=failure.message, stack_trace=failure.stack_trace, cause=failure)
+    if failure.HasField("encoded_attributes"):
+        wrapper.encoded_attributes.CopyFrom(failure.encoded_attributes)
+    elif kind := failure.application_failure_info.type:
+        wrapper.message = f"{kind}: {failure.message}"
+    wrapper.application_failure_info.type = PAUSED_AFTER_COMMIT
+    wrapper.application_failure_info.details.payloads.append(PayloadConverter.default.to_payload(sagas))
+    failure.CopyFrom(wrapper)
+
+
+def _has_final_commit(block: SagaBlock) -> bool:
+    """Return whether a root saga has a final commit. An unwind means that the ledger has rejected it."""
+    context = block.context
+    if context.parent is not None or context.is_unwinding:
+        return False
+    return context.committed and context.final
 
 
 def _warn_about_plain_commit() -> None:

@@ -51,6 +51,7 @@ from rescind._core.protocol._saga_activities import (
     OPEN_SAGA_HEADER_PREFIX,
     OPEN_SAGA_QUERY,
 )
+from rescind._core.saga._after_commit import mark_pause_after_commit
 from rescind._core.saga._local_activities import WORKFLOW_CACHE_EXTERN_FUNCTION
 from rescind._core.saga._outbound import SagaOutboundInterceptor
 from rescind._core.saga._preconditions import CATALOGUE_EXTERN_FUNCTION, warn_about_missing_tool
@@ -63,6 +64,7 @@ from rescind._core.saga._ui_details import LazyStepTable, current_live_details
 from rescind._core.saga._workflow_end import run_signal_handler, run_update_handler, run_with_inherited_saga
 from rescind._temporal_compat import (
     METADATA_QUERY,
+    edit_task_failures,
     fail_on_unreadable_results,
     redirect_failures_to_awaiters,
     track_activation_jobs,
@@ -178,6 +180,7 @@ class _SagaInboundInterceptor(WorkflowInboundInterceptor):
         redirect_failures_to_awaiters(query=QUERY, header=SAGA_HEADER)
         fail_on_unreadable_results(make_unreadable_result_error)
         track_activation_jobs()
+        edit_task_failures(mark_pause_after_commit, query=QUERY)
         super().init(SagaOutboundInterceptor(outbound))
 
     async def execute_workflow(self, input: ExecuteWorkflowInput) -> Any:  # noqa: A002  (Temporal's own parameter name)

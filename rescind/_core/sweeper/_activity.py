@@ -420,6 +420,8 @@ class Sweeper:
                 return _findings.lost_seal_finding(name, saga.undoable)
             case RecoveryOutcome.SEALED_AND_GONE:
                 return _findings.sealed_orphan_finding(name)
+            case RecoveryOutcome.PAUSED_AFTER_COMMIT:
+                return _findings.paused_commit_finding(name, saga.undoable)
             case RecoveryOutcome.UNDOING:
                 activity.logger.warning(f"undoing saga {name}: its workflow is {owner.status_text}")
                 workflow_id = undo_id(name)

@@ -27,8 +27,10 @@ from rescind._core.ledger._errors import LedgerBehind
 from rescind._core.protocol._formatting import format_command, quote_text
 from rescind._core.protocol._pivot_advice import format_options, format_past_pivot, offer_show
 from rescind._core.protocol._remote_calls import FINISH_REMOTE_ACTIVITY
+from rescind._core.protocol._saga_activities import PAUSED_AFTER_COMMIT
 from rescind._core.recovery._claim_activity import format_duration
 from rescind._core.reports._waits import Wait, WaitKind, WaitState
+from rescind._core.temporal_reads._paused_commits import PAUSED_COMMIT_STALL
 
 _MAX_EXAMPLE_SAGAS = 3
 
@@ -68,6 +70,20 @@ def lost_seal_finding(saga: str, outstanding: int) -> SweepFinding:
         what=f"{saga} has completed, but its commit is missing from the ledger, which must have lost writes",
         world=f"nothing was undone; steps still applied: {outstanding}",
         to_do="run `rescind restored --force`",
+    )
+
+
+def paused_commit_finding(saga: str, outstanding: int) -> SweepFinding:
+    """Report an open saga whose workflow has ended while a bug had paused it after the saga's final commit."""
+    keep = format_command("rescind", "keep", saga, options=("--note", "REASON"))
+    return SweepFinding(
+        key=f"{PAUSED_COMMIT_STALL}/{saga}",
+        what=f"a bug paused {saga} right after its final commit, and its workflow ended before the commit was recorded",
+        world=f"nothing was undone, and the saga keeps any locks that it holds; steps still applied: {outstanding}",
+        to_do=(
+            f"to keep the steps, run `{keep}`, and do by hand any work that follows the commit. To undo them, run "
+            f"`{format_command('rescind', 'undo', saga)}`"
+        ),
     )
 
 
@@ -114,11 +130,14 @@ def stalled_workflow_finding(saga: str, task: Wait, pivot: str | None = None) ->
         if _NONDETERMINISM_CODE in (task.last_error or "")
         else "revert any deploy that caused this. Otherwise deploy a fix to let the workflow continue"
     )
+    to_do = _advise(fix, "terminate it to undo the saga", pivot)
+    if (task.last_error or "").startswith(PAUSED_AFTER_COMMIT):
+        to_do = f"{fix}. A termination would not undo a saga that the workflow has already committed"
     return SweepFinding(
         key=f"stalled/{saga}",
         what=f"{saga} is stalled: its workflow task has failed {task.attempts} times{_format_error(task)}",
         world="nothing is being undone, and the workflow cannot process a cancellation",
-        to_do=_advise(fix, "terminate it to undo the saga", pivot),
+        to_do=to_do,
     )
 
 

@@ -274,14 +274,14 @@ async def _follow_chain(
 ) -> WorkflowExecutionDescription | None:
     """Return the last run of the chain, or None if it was deleted. An earlier run says nothing about the end."""
     while run is not None and not is_run_open(run):
-        successor = await _find_next_run_id(client, run)
+        successor = await find_next_run_id(client, run)
         if not successor:
             break
         run = await describe_workflow_or_none(client, run.id, successor)
     return run
 
 
-async def _find_next_run_id(client: Client, run: WorkflowExecutionDescription) -> str:
+async def find_next_run_id(client: Client, run: WorkflowExecutionDescription) -> str:
     """Return the run that follows a closed one after a reset, continue-as-new, retry or cron schedule, or ""."""
     if reset_run_id := run.raw_description.workflow_extended_info.reset_run_id:
         return reset_run_id
@@ -490,7 +490,7 @@ def _is_written_by_plugin(event: HistoryEvent) -> bool:
 async def has_sealed_saga(client: Client, run: WorkflowExecutionDescription) -> bool:
     """Return whether a run's history shows a successful seal of a saga without a key. It is usually near the end."""
     completed: set[int] = set()
-    async for event in _read_history_backwards(client, run):
+    async for event in read_history_backwards(client, run):
         activity = event.activity_task_scheduled_event_attributes
         marker = event.marker_recorded_event_attributes
         # Read backwards, an activity's completion comes before the event that scheduled it.
@@ -506,7 +506,7 @@ async def has_sealed_saga(client: Client, run: WorkflowExecutionDescription) -> 
 
 async def has_had_worker(client: Client, run: WorkflowExecutionDescription) -> bool:
     """Return whether a worker has started a workflow task of a run, apart from those that a reset has copied."""
-    async for event in _read_history_backwards(client, run):
+    async for event in read_history_backwards(client, run):
         if event.workflow_task_failed_event_attributes.base_run_id:
             break
         if event.event_type == EventType.EVENT_TYPE_WORKFLOW_TASK_STARTED:
@@ -514,9 +514,10 @@ async def has_had_worker(client: Client, run: WorkflowExecutionDescription) -> b
     return False
 
 
-async def _read_history_backwards(
+async def read_history_backwards(
     client: Client, run: WorkflowExecutionDescription
 ) -> AsyncIterator[HistoryEvent]:
+    """Yield a run's events, newest first."""
     request = GetWorkflowExecutionHistoryReverseRequest(
         namespace=client.namespace,
         execution=WorkflowExecution(workflow_id=run.id, run_id=run.run_id),

@@ -155,6 +155,10 @@ class Interpreter:
         """Call an activity that has no undo."""
         await self._start(log_scripted_line, line)
 
+    async def call_by_name(self, activity: str) -> None:
+        """Call an activity that the test has added to the worker."""
+        await self._start(activity, activity)
+
     async def log_locally(self, line: str) -> None:
         await workflow.execute_local_activity(
             log_scripted_line, args=[self.world, line], start_to_close_timeout=timedelta(seconds=60)
@@ -217,6 +221,9 @@ class Interpreter:
 
     async def bug(self) -> None:
         raise OutOfStockError
+
+    async def bug_in_condition(self) -> None:
+        await workflow.wait_condition(lambda: bool(1 / 0))
 
     async def catch(self, body: Any, *handler: Any) -> None:
         try:

@@ -147,14 +147,20 @@ async def test_waiter_for_a_lock_asks_an_unchanged_holder_once(stage, requests):
     assert (summarize(await sweep(stage)), requests[QUERY]) == ("running", 1)
 
 
-async def test_undo_on_a_later_page_precedes_the_checks_of_retrying_sagas(stage, requests):
+async def test_undo_on_a_later_page_precedes_the_checks_of_retrying_sagas(stage, requests, monkeypatch):
+    starts_before_check = []
+
+    async def note_check(check, *_):
+        starts_before_check.append(requests["start_workflow_execution"])
+
+    monkeypatch.setattr("rescind._core.sweeper._progress.ProgressCheck.find_stall", note_check)
     for name in "ab":
         await stage.add(owner="retrying", name=name)
     await stage.add(name="c")
     requests.clear()
-    result, order = await sweep(stage, limit=2), [*requests]
+    result = await sweep(stage, limit=2)
     assert (result.looked_at, result.running, len(result.undoing), result.next_after) == (3, 2, 1, "")
-    assert order.index("start_workflow_execution") < order.index("get_workflow_execution_history_reverse")
+    assert set(starts_before_check) == {1}
 
 
 async def test_sweep_that_runs_out_of_time_continues_at_its_first_unchecked_page(stage, monkeypatch):
