@@ -369,7 +369,10 @@ async def main(*sizes: int) -> None:
         shop = Shop(connection)
         shop.sql("create extension pg_stat_statements; set jit = off")
         plugin = RescindPlugin(
-            alerts=[shop], ledger_connections=1, sweeping=Sweeping(every=timedelta(days=1))
+            alerts=[shop],
+            approval_alerts=[],
+            ledger_connections=1,
+            sweeping=Sweeping(every=timedelta(days=1)),
         )
         shop.client = await Client.connect(os.environ["TEMPORAL_ADDRESS"], plugins=[plugin])
         async with Worker(

@@ -28,7 +28,7 @@ def ledger_dsn(stack_environment: dict[str, str]) -> str:
 
 @pytest.fixture(scope="session")
 def connect_app(stack_environment: dict[str, str], ledger_dsn: str) -> ConnectApp:
-    """A factory of clients with a new plugin, which by default uses the shared ledger and has no sweeper.
+    """A factory of clients with a new plugin, which by default uses the shared ledger, and has no sweeper or approvers.
 
     It takes the arguments of `RescindPlugin`, and `own_namespace`: the prefix of a namespace to create, in which no
     other test's workers or sagas run.
@@ -36,7 +36,9 @@ def connect_app(stack_environment: dict[str, str], ledger_dsn: str) -> ConnectAp
     address = stack_environment["TEMPORAL_ADDRESS"]
 
     async def connect(tools: Iterable[Any] = (), *, own_namespace: str = "", **options: Any) -> Client:
-        plugin = RescindPlugin(tools, **{"ledger": ledger_dsn, "sweeping": None} | options)
+        plugin = RescindPlugin(
+            tools, **{"ledger": ledger_dsn, "sweeping": None, "approval_alerts": ()} | options
+        )
         namespace = await new_namespace(address, own_namespace) if own_namespace else "default"
         return await Client.connect(address, namespace=namespace, plugins=[plugin])
 

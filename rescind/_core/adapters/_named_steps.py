@@ -56,11 +56,21 @@ def is_call_to(name: str, tools: Collection[str]) -> bool:
 
     `name` is that of an activity, or `endpoint/service/operation`.
     """
-    return bool(tools) and any(
-        name.endswith(f"/{service}/{call}") if service else name == call
+    return bool(tools) and any(tool.name in tools for tool in _find_called_tools(name))
+
+
+def is_retired_call(name: str) -> bool:
+    """Return whether a call, which is named as for `is_call_to`, has declarations that are all retired."""
+    tools = _find_called_tools(name)
+    return bool(tools) and all(map(is_retired, tools))
+
+
+def _find_called_tools(name: str) -> list[AnyTool]:
+    return [
+        tool
         for service, call, tool in _list_declarations()
-        if tool.name in tools
-    )
+        if (name.endswith(f"/{service}/{call}") if service else name == call)
+    ]
 
 
 def is_retired(tool: AnyTool) -> bool:

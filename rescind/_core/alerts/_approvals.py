@@ -1,4 +1,8 @@
-"""Tells approvers about a request. A workflow of its own sends the message, so a channel cannot delay the approval."""
+"""Tells approvers about a request. A workflow of its own sends the message, so a channel cannot delay the approval.
+
+Requests never go to the operators' channels, because a chat whose users approve would page for each order. If the
+application has not said how approvers are told, operators get one alert about that for each tool.
+"""
 
 from __future__ import annotations
 
@@ -27,12 +31,13 @@ from rescind._core.protocol._formatting import (
     quote_request,
 )
 from rescind._core.protocol._keys import get_application_queue, parse_saga_id, provider_key
-from rescind._core.protocol._payloads import truncate_summary
+from rescind._core.protocol._payloads import Notice, NoticeText, truncate_summary
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE, make_system_workflow_id
 from rescind._core.sweeper._delivery import SendSweepAlert
 from rescind._core.worker._approvals import find_pending_request
 from rescind._core.worker._attempt import get_client
 from rescind._core.worker._runtime import WorkerRuntime
+from rescind._core.worker._start_recovery import send_notice
 
 _LOG = logging.getLogger(__name__)
 
@@ -50,6 +55,10 @@ async def announce_approval_request(
     """
     level = logging.INFO if alerting.approval_channels else logging.WARNING
     _LOG.log(level, "A step waits for approval: %s", _format_decision(params, "approve"))
+    queue = get_application_queue(activity.info().task_queue)
+    # Without a channel, the alert would only repeat the line above, and use up its one delivery.
+    if alerting.are_approvers_unstated and alerting.channels:
+        await send_notice(get_client(), _build_untold_notice(params, queue))
     if not alerting.approval_channels:
         return
     request = await find_pending_request(runtime.ledger, runtime.ledger_saga_id(params.saga), params.key)
@@ -59,7 +68,6 @@ async def announce_approval_request(
     # No reminder follows, so a failing channel is retried for as long as the request can wait.
     limit = timedelta(seconds=params.seconds)
     channels = [APPROVERS + channel.name for channel in alerting.approval_channels]
-    queue = get_application_queue(activity.info().task_queue)
     with suppress(WorkflowAlreadyStartedError):
         await get_client().start_workflow(
             SendSweepAlert.run,
@@ -72,6 +80,21 @@ async def announce_approval_request(
                 escape_markdown(f"tell approvers about {parse_saga_id(params.saga).short_name}")
             ),
         )
+
+
+def _build_untold_notice(params: RequestApprovalInput, queue: str) -> Notice:
+    tool = format_tool_name(params.tool)
+    text = NoticeText(
+        key=f"no-approval-channel/{tool}",
+        what=f"{tool} waits for approval, but nobody is told of its requests",
+        world="a request that nobody decides expires, and its step fails. Further requests of this tool send no alert",
+        to_do=(
+            "decide the requests that `rescind approvals` lists. Pass the approvers' channels as "
+            "`RescindPlugin(approval_alerts=[...])`, or `approval_alerts=[]` if they learn of requests in another way"
+        ),
+    )
+    reference = params.labels.reference if params.labels else None
+    return Notice(saga=params.saga, task_queue=queue, reference=reference, cause=text, is_shared=True)
 
 
 def _build_alert(params: RequestApprovalInput, request: OpenGate, *, is_encrypted: bool) -> Alert:

@@ -42,6 +42,7 @@ class ChildSagaPosition(FrozenModel):
         step: The child's step name, prefixed by those of its ancestors: `trip#1/hotel#2`.
         seq: The child's position in the root's step order.
         undoable_only: Whether the root rejects calls that have no undo.
+        allows_undeclared: Whether an ancestor accepts such calls, with `undoable_only=False`.
         concurrent_steps: What was running when the child started, or None unless an ancestor sets `parallel_undo`.
         pivots: The tools of the root's pivot, which a child saga must not call.
     """
@@ -51,8 +52,23 @@ class ChildSagaPosition(FrozenModel):
     step: str
     seq: tuple[int, ...]
     undoable_only: bool = False
+    allows_undeclared: bool = False
     concurrent_steps: tuple[str, ...] | None = None
     pivots: tuple[str, ...] = ()
+
+
+class UnannouncedCalls(FrozenModel):
+    """The names of the untracked calls about which the saga's own rollback would alert.
+
+    Attributes:
+        unjoined: Calls that have a declaration, but were made outside the saga's block.
+        undeclared: Calls that have no declaration.
+        due: Undeclared calls that a partial rollback has already passed.
+    """
+
+    unjoined: tuple[str, ...] = ()
+    undeclared: tuple[str, ...] = ()
+    due: tuple[str, ...] = ()
 
 
 class SagaCheckpoint(FrozenModel):
@@ -69,6 +85,7 @@ class SagaCheckpoint(FrozenModel):
         beside: Untracked calls: activity and workflow types that ran without an undo.
         grades: The distinct grades of the compensations so far, including those of child sagas.
         under: The position in the root saga, if this is a child saga.
+        unannounced: Those of `beside` that can still cause an alert, if any.
     """
 
     steps: int = 0
@@ -79,6 +96,7 @@ class SagaCheckpoint(FrozenModel):
     beside: tuple[str, ...] = ()
     grades: tuple[Grade, ...] = ()
     under: ChildSagaPosition | None = None
+    unannounced: UnannouncedCalls | None = None
 
     def standing(self) -> Iterator[str]:
         """Yield the applied steps, including no-ops."""
@@ -120,10 +138,12 @@ class SagaCheckpoint(FrozenModel):
         parts: Mapping[str, SagaCheckpoint] | None = None,
         beside: Iterable[str] = (),
         grades: Iterable[Grade] = (),
+        *,
+        unannounced: UnannouncedCalls | None = None,
     ) -> SagaCheckpoint:
         """Return a checkpoint that also covers one more run, whose steps must all be settled.
 
-        `records` and `parts` belong to that run; `numbers`, `beside` and `grades` are cumulative.
+        `records` and `parts` belong to that run; the other arguments are cumulative.
         """
         by_step = {record.step: record for record in records}
         gone = dict(self.gone)
@@ -148,6 +168,7 @@ class SagaCheckpoint(FrozenModel):
             beside=tuple(beside),
             grades=tuple(grades),
             under=self.under,
+            unannounced=unannounced,
         )
 
     def payload(self) -> Payload:
@@ -175,6 +196,7 @@ class BeginUnwindInput(SagaRef):
         reports_waivers: Whether the workflow also reports the waivers of other steps. An old input lacks it.
         reason: Why the saga is undone.
         notice: What operators are to be told, if anything.
+        shared_notices: The alerts about undeclared calls, if the workflow's own block has caused the unwind.
         was_reset: Whether the run was reset. The result then has the `discarded_calls` without an undo that only the
             replaced runs made.
         can_stop: Whether the workflow learns from the result if a pivot forbids the unwind.
@@ -186,6 +208,7 @@ class BeginUnwindInput(SagaRef):
     reports_waivers: bool = False
     reason: UndoReason | None = None
     notice: Notice | None = None
+    shared_notices: tuple[Notice, ...] = ()
     was_reset: bool = False
     can_stop: bool = False
     pivot: StepRef | None = None

@@ -163,10 +163,15 @@ def undo_id(saga: str, longest: int = MAX_ID_BYTES) -> str:
 
 
 def notice_id(notice: Notice) -> str:
-    """Return the ID of the workflow that sends a notice. It changes only with the calls, the steps or the key."""
+    """Return the ID of the workflow that sends a notice. It changes only with the calls, the steps or the key.
+
+    A shared notice's ID omits the saga, so Temporal rejects its repeats until the first one's retention has passed.
+    """
     names = repr((sorted(notice.untracked_calls), notice.undone_results))
     key = notice.cause.key if isinstance(notice.cause, NoticeText) else names
     subject = hashlib.sha256(key.encode()).hexdigest()
+    if notice.is_shared:
+        return f"rescind-notify-{subject[:32]}"
     return make_system_workflow_id(f"rescind-notify-{subject[:8]}", notice.saga)
 
 

@@ -46,7 +46,13 @@ from rescind._core.contract._errors import (
     raise_if_taken_over,
 )
 from rescind._core.contract._models import FrozenModel
-from rescind._core.contract._sentences import CHILD_ABSENT, CHILD_ALREADY_RUNNING, CHILD_REMAINS, STEP_FAILED
+from rescind._core.contract._sentences import (
+    CANCELLED_ERROR,
+    CHILD_ABSENT,
+    CHILD_ALREADY_RUNNING,
+    CHILD_REMAINS,
+    STEP_FAILED,
+)
 from rescind._core.protocol._checkpoint import ChildSagaPosition, SagaCheckpoint
 from rescind._core.protocol._formatting import escape_markdown
 from rescind._core.protocol._keys import parse_saga_id, shorten_id
@@ -155,6 +161,7 @@ async def _execute_child_step(
         step=record.step,
         seq=record.seq,
         undoable_only=context.undoable_only,
+        allows_undeclared=context.allows_undeclared,
         concurrent_steps=context.list_concurrent_steps(record),
         pivots=context.parent.pivots if context.parent else tuple(sorted(context.pivots)),
     )
@@ -199,6 +206,7 @@ async def _check_child(context: SagaContext, record: Record, params: CheckChildI
     context.unlisted_grades.update(checked.grades)
     if not context.undoable_only:
         context.add_untracked_calls(checked.untracked_calls)
+        context.note_undeclared_calls(checked.untracked_calls)
     if checked.state is RecordState.IN_DOUBT:
         # The child's steps in the ledger do not cover its effects, so an unwind must not clear this record, as it
         # does with every record that `is_saga`.
@@ -234,6 +242,18 @@ def _add_child_report(context: SagaContext, child: asyncio.Future[Any]) -> None:
         if report:
             context.add_untracked_calls(report.beside)
             context.unlisted_grades.update(report.grades)
+            _add_unannounced_calls(context, report)
+
+
+def _add_unannounced_calls(context: SagaContext, report: SagaReport | SagaCheckpoint) -> None:
+    """Let the parent's rollback alert about a child's calls, unless the child's own rollback has dealt with them."""
+    if isinstance(report, SagaReport):
+        if not report.tally.undone or report.error == CANCELLED_ERROR:
+            context.note_undeclared_calls(report.beside)
+    elif calls := report.unannounced:
+        context.note_undeclared_calls(calls.undeclared)
+        context.passed_calls.unjoined.update(calls.unjoined)
+        context.passed_calls.mark_passed(calls.due)
 
 
 def _read_result(result: object) -> ChildSagaResult:

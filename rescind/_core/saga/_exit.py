@@ -292,6 +292,7 @@ async def _run_seal(context: SagaContext, activity_id: str, *, final: bool) -> E
         is_provisional=context.final and not final,
         reference=context.reference,
         original_run_id=info.original_execution_run_id if was_reset else None,
+        shared_notices=context.passed_calls.take_notices(context.saga, context.reference),
     )
     context.closed = True
     summary = f"done: {len(keys)} steps applied"

@@ -10,7 +10,7 @@ All three end in `_roll_back_steps`, which holds `undo_lock`, so that only one r
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass
 from types import TracebackType
@@ -21,7 +21,12 @@ from temporalio import workflow
 from rescind._core.contract._errors import RollbackIncomplete, StepFailed
 from rescind._core.contract._models import UndoReason
 from rescind._core.protocol._payloads import ReadUndoOrderInput
-from rescind._core.protocol._report import Record, has_no_outstanding_effect, sort_newest_first
+from rescind._core.protocol._report import (
+    Record,
+    count_by_status,
+    has_no_outstanding_effect,
+    sort_newest_first,
+)
 from rescind._core.protocol._saga_activities import READ_UNDO_ORDER_ACTIVITY
 from rescind._core.protocol._states import CLEARED_STATES
 from rescind._core.saga import _exit, _unwind
@@ -125,7 +130,9 @@ class Savepoint(AbstractAsyncContextManager["Savepoint"]):
         rollback = _roll_back_steps(
             self._context, scope.records, cause, unless=lambda: scope.is_outer_rolled_back
         )
-        if unresolved := await run_shielded(rollback):
+        unresolved = await run_shielded(rollback)
+        _note_passed_calls(self._context, scope.records, scope.undeclared_calls)
+        if unresolved:
             raise _stop_saga(self._context, unresolved) from cause
 
 
@@ -136,19 +143,29 @@ class Mark:
     Attributes:
         steps: The number of steps started before it.
         deferred: The number of calls that agents had deferred before it.
+        calls: The number of undeclared calls before it.
     """
 
     steps: int
     deferred: int = 0
+    calls: int = 0
 
 
 async def roll_back_to_mark(context: SagaContext, mark: Mark) -> list[Record]:
     """Implement `Saga.undo_to`, and return the undone records, newest first."""
     context.extension.drop_deferred(mark.deferred)
     records = [record for record in context.records[mark.steps :] if record.state not in CLEARED_STATES]
+    calls = context.passed_calls.list_undeclared(since=mark.calls)
     await roll_back_records(context, records)
+    _note_passed_calls(context, records, calls)
     raise_if_cancelled()
     return sort_newest_first(records)
+
+
+def _note_passed_calls(context: SagaContext, records: list[Record], calls: Iterable[str]) -> None:
+    """Make the alerts about a partial rollback's undeclared calls due, if it has undone a step."""
+    if count_by_status(records).undone:
+        context.passed_calls.mark_passed(calls)
 
 
 async def roll_back_records(context: SagaContext, records: list[Record]) -> None:

@@ -62,7 +62,8 @@ class Backend:
             BackendUnavailableError: Temporal cannot be reached, or the encryption settings are invalid.
         """
         try:
-            options = self._build_client_options(tools, plugin_options)
+            # The MCP client is told when its call waits for approval.
+            options = self._build_client_options(tools, {"approval_alerts": (), **plugin_options})
             async with asyncio.timeout(_CONNECT_TIMEOUT_SECONDS):
                 return await Client.connect(**options, runtime=_get_runtime())
         except EncryptionError as error:

@@ -41,7 +41,7 @@ async def announce(params=OLD, pending=PENDING, *, config=CONFIG, has_keys=False
     if not worker.start_workflow.called:
         return None
     (workflow, sent), options = worker.start_workflow.call_args
-    return SimpleNamespace(workflow=workflow, input=sent, alert=sent.alert, **options)
+    return SimpleNamespace(workflow=workflow, input=sent, alert=getattr(sent, "alert", None), **options)
 
 
 def list_commands(alert):
@@ -107,6 +107,22 @@ async def test_failed_start_is_an_error_unless_an_earlier_attempt_has_made_it():
     await announce(error=WorkflowAlreadyStartedError("id", "type"))
     with pytest.raises(RPCError):
         await announce(error=RPCError("down", RPCStatusCode.UNAVAILABLE, b""))
+
+
+async def test_operators_get_one_notice_for_each_tool_if_approvers_are_unstated():
+    config = AlertConfig(CONFIG.channels, are_approvers_unstated=True)
+    changes = ({}, {"saga": "other/first"}, {"tool": "shop.ship"})
+    first, other_saga, other_tool = [
+        await announce(OLD.model_copy(update=each), config=config) for each in changes
+    ]
+    assert (first.input.is_shared, first.input.task_queue) == (True, "shop")
+    assert first.id == other_saga.id != other_tool.id
+    assert first.id_reuse_policy is WorkflowIDReusePolicy.REJECT_DUPLICATE
+
+
+@pytest.mark.parametrize(("channels", "is_unstated"), [(CONFIG.channels, False), ((), True)])
+async def test_operators_are_not_told_without_a_channel_or_if_approvers_are_stated(channels, is_unstated):
+    assert await announce(config=AlertConfig(channels, are_approvers_unstated=is_unstated)) is None
 
 
 async def test_decided_request_is_not_announced():

@@ -75,6 +75,7 @@ async def site(
         keys=KEYS,
         operators=policy_file,
         alerts=[inbox],
+        approval_alerts=[],
         pace=Pace(retries=(timedelta(days=1),)),  # only operators retry
         console_url=f"http://127.0.0.1:{listener.getsockname()[1]}/",
     )

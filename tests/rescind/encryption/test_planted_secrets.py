@@ -72,7 +72,12 @@ class Site:
     async def run_worker(self, keys: str = KEYS, **options: Any) -> AsyncGenerator[Client]:
         dsn = self.environment["RESCIND_LEDGER_DSN"]
         plugin = RescindPlugin(
-            [vault.DEPOSIT, vault.READ], ledger=dsn, keys=keys, alerts=[self], sweeping=None
+            [vault.DEPOSIT, vault.READ],
+            ledger=dsn,
+            keys=keys,
+            alerts=[self],
+            approval_alerts=[],
+            sweeping=None,
         )
         client = await Client.connect(self.environment["TEMPORAL_ADDRESS"], plugins=[plugin])
         activities = [vault.hold_card, vault.release_card]

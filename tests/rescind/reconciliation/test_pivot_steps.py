@@ -48,7 +48,9 @@ async def ledger(ledger_dsn: str) -> AsyncIterator[Ledger]:
 @pytest.fixture(scope="module")
 async def client(stack_environment, ledger_dsn, pager, pace) -> Client:
     address = stack_environment["TEMPORAL_ADDRESS"]
-    plugin = RescindPlugin(TOOLS, ledger=ledger_dsn, sweeping=None, keys=KEYS, alerts=[pager], pace=pace)
+    plugin = RescindPlugin(
+        TOOLS, ledger=ledger_dsn, sweeping=None, keys=KEYS, alerts=[pager], approval_alerts=[], pace=pace
+    )
     return await Client.connect(address, namespace=await new_namespace(address, "pivot"), plugins=[plugin])
 
 

@@ -1,4 +1,7 @@
-"""A rollback names the calls that have no undo in every view, and alerts once unless the block itself caused it."""
+"""A rollback names the calls that have no undo in every view, and alerts about the saga unless its block caused it.
+
+`test_passed_calls.py` has the alerts for a block's own rollback.
+"""
 
 from datetime import timedelta
 
@@ -161,10 +164,10 @@ async def test_cancellation_alerts_and_the_web_ui_names_the_call(sagas: Sagas, w
 
 
 @pytest.mark.parametrize("end", [FAIL, ROLLBACK])
-async def test_rollback_by_the_block_itself_names_the_call_but_alerts_nobody(
+async def test_rollback_by_the_block_itself_names_an_accepted_call_but_alerts_nobody(
     sagas: Sagas, world: World, end: list
 ) -> None:
-    handle = await start(sagas, world, saga(PAY, SHIP, end))
+    handle = await start(sagas, world, saga(PAY, SHIP, end, undoable_only=False))
     await get_outcome(handle)
     await check_views(sagas, handle, [NAME], alerts=0)
 
@@ -259,7 +262,9 @@ async def test_child_saga_that_completes_as_its_caller_is_cancelled_keeps_its_ca
     sagas: Sagas, world: World, iterations: int
 ) -> None:
     child = ["spawn", ["child", saga(PAY, SHIP, COMMIT)]]
-    handle = await start(sagas, world, saga(child, ["after_result", iterations], ["cancel"], FAIL))
+    handle = await start(
+        sagas, world, saga(child, ["after_result", iterations], ["cancel"], FAIL, undoable_only=False)
+    )
     await get_outcome(handle)
     await check_views(sagas, handle, [NAME], alerts=0)
 

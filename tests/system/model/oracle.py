@@ -11,6 +11,7 @@ from typing import get_args
 
 from temporalio.exceptions import ActivityError, ApplicationError
 
+from rescind.reconciliation import Alert
 from tests.support.exemptions import Exemption
 from tests.system.model.provider import OUTSIDE_WRITER, Effect, Provider
 from tests.system.model.scenarios import (
@@ -203,7 +204,9 @@ class _Oracle:
         notices = list(provider.notices.get(provider.saga_ids.get(saga.name, ""), {}).values())
         kept = [notice for notice in notices if notice.questions[0].key == "kept-commit"]
         yield from self._check_rejected_rollback(saga, len(kept))
-        notices = [notice for notice in notices if notice not in kept]
+        shared = [notice for notice in notices if notice.group_key.startswith("undeclared-call/")]
+        yield from self._check_shared_notices(saga, shared)
+        notices = [notice for notice in notices if notice not in kept + shared]
         text = " ".join(notice.text for notice in notices)
         # If every step is optional, the provider cannot show how a saga with an unknown outcome has ended.
         is_undecided = self._observations[saga.name].outcome == "unknown" and not saga.kept_steps
@@ -226,6 +229,13 @@ class _Oracle:
             Exemption.SECOND_NOTICE.excuse(self._scenario.name)
         if READ_ONLY_CALL in text:
             yield Violation(Rule.WRONG_ALERT, f"the notice for {saga.name} names a read-only call")
+
+    def _check_shared_notices(self, saga: SagaProgram, notices: list[Alert]) -> Iterator[Violation]:
+        """Any scenario may be the first whose own rollback passes an undeclared call, so none of these is required."""
+        has_call = any(work.kind in UNDECLARED_CALLS for work in self._scenario.work.values())
+        for notice in notices:
+            if not has_call or notice.severity.value != "low" or READ_ONLY_CALL in notice.text:
+                yield Violation(Rule.WRONG_ALERT, f"{saga.name} got the notice {notice.group_key}")
 
     def _check_rejected_rollback(self, saga: SagaProgram, alerts: int) -> Iterator[Violation]:
         """Only a block's own rollback after its final commit alerts. Others can end the block before it gets there."""

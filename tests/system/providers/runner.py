@@ -65,7 +65,7 @@ class ProcessOrder:
 
     @workflow.run
     async def run(self, step: str, order: str, ending: Ending, pauses: bool) -> None:
-        async with Saga() as saga:
+        async with Saga(read_only_calls=[pause]) as saga:
             if step in _TOOLS:
                 await saga.step(_TOOLS[step], Order(order=order))
             else:

@@ -127,7 +127,7 @@ class App:
         **options: Any,
     ) -> AsyncIterator[None]:
         """Run a worker, without the plugin if `tools` is None. By default every workflow task replays."""
-        options = {"ledger": self.dsn, "sweeping": None, "operations": False} | options
+        options = {"ledger": self.dsn, "sweeping": None, "operations": False, "approval_alerts": ()} | options
         plugins = [] if tools is None else [RescindPlugin(tools, **options)]
         self.client = await Client.connect(
             self.address, namespace=self.namespace, plugins=plugins, **client_options or {}

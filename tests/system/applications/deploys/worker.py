@@ -8,6 +8,7 @@ import sys
 from contextlib import suppress
 from datetime import timedelta
 from importlib import import_module
+from inspect import signature
 from pathlib import Path
 
 from temporalio import activity
@@ -29,6 +30,11 @@ STEPS = {name: import_module(f"{name}.steps") for names in PACKAGES.values() for
 ORDERS = {name: import_module(f"{name}.orders").Order for name in STEPS}
 WORKFLOWS = [*ORDERS.values()]
 
+# The trial approves by itself. It also runs this worker on 0.7.0, which lacks the option.
+_NO_APPROVERS = (
+    {"approval_alerts": []} if "approval_alerts" in signature(rescind.RescindPlugin).parameters else {}
+)
+
 # The trial brings sweeps and automatic retries forward when it needs them.
 PLUGIN = rescind.RescindPlugin(
     tools=[tool for steps in STEPS.values() for tool in steps.TOOLS],
@@ -37,6 +43,7 @@ PLUGIN = rescind.RescindPlugin(
     sweeping=Sweeping(every=timedelta(hours=1), stalled_after=1, no_progress_after=timedelta(hours=1)),
     strict_sandbox=True,
     quick_steps=True,
+    **_NO_APPROVERS,
 )
 
 
