@@ -81,7 +81,7 @@ def test_search_finds_the_known_faults_of_an_earlier_release(tmp_path: Path) -> 
     lives = _search(tmp_path, "--library", archive, "--depth", "1", *_SAMPLE)
     assert Report(lives).violations.keys() >= {
         "silently wrong where 0.9.0 was not: half committed",
-        "silently wrong: effect remains",
+        "silently wrong where 0.9.0 was not: effect remains",
         "a step is adopted after an error without an alert",
         "a keyless refund of manual work is repeated",
     }
