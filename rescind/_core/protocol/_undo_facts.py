@@ -97,7 +97,7 @@ class LedgerFacts:
         is_undone_by_name: The lookup was down before the call, and the compensation would remove an older record just
             like a new one.
         is_old: The call was made so long ago that its provider may have forgotten its key. Finding that out costs a
-            query, so this is False unless the provider has declined the compensation.
+            query, so this is False unless the provider has declined the compensation, or a stuck effect has vanished.
         had_lookup: The step had a lookup when it began, or its origin is unknown.
     """
 

@@ -44,7 +44,6 @@ WORDS = {
     "repeatable": {"is_undo_idempotent": True},
     "unrepeatable": {"is_undo_idempotent": False},
     "new_lookup": {"had_lookup": False},
-    "by_key": {"now": Baseline(lookup="absent", is_keyed=True)},
     "baseline": {"before": Baseline(lookup="absent")},
     "existed": {"before": Baseline(lookup="found", digest="earlier")},
     "failed_baseline": {"before": Baseline(lookup="unavailable")},
