@@ -47,7 +47,7 @@ def _script_correction(context: DemoContext, name: str) -> Generator[tuple[str, 
         calls(("undo_to", {"savepoint": "savepoint-1"})),
         _build_branch_call(name),
         calls(("s3-create_bucket", {"bucket": f"env-{name}"})),
-        calls(("finish", {"summary": "Created the branch and the bucket."})),
+        calls(("finish", {"summary": "Created the branch and the bucket.", "success": True})),
     ]
     yield ("--workflow-id", f"agent-{name}")
 

@@ -164,6 +164,7 @@ SET_STATUS: Tool[SetStatus, OrderStatus] = Tool(
     quick=True,
     acts_on=("crm/{order}",),
     detect_conflicts=True,
+    allow_repeats=True,
     risk=Risk.LOW,
     timeout=timedelta(seconds=12),
     undo_timeout=timedelta(seconds=12),

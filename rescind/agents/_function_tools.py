@@ -86,10 +86,6 @@ def undoable_tool(
     The tool runs as an activity, so it cannot see the context of the agent's run, such as the current user. If a
     function needs that context, keep it in the workflow, and let it make its writes through `AgentCalls`.
 
-    If the tool ignores a field of a call, such as a misspelt one inside a dataclass, the adapters and the built-in loop
-    show the model `{"value": ..., "rescind_warning": ...}` instead of the bare result. In a loop of your own,
-    `AgentCalls` still returns the bare result. A call that fails, or that `failed_if` declines, gets no such warning.
-
     A tool with injected state or guardrails is rejected, and so is one that has both an undo and the framework's own
     approval. With `undo=None`, Rescind's approval replaces the framework's.
 

@@ -20,7 +20,9 @@ from temporalio.exceptions import ApplicationError
 from rescind._core.contract._errors import SagaRefused
 from rescind._core.contract._tool import AnyTool
 from rescind._core.protocol._report import Record
-from rescind._core.saga._model_calls import ModelResponse, ToolFunction
+from rescind._core.protocol._states import RecordState
+from rescind._core.saga._model_calls import ModelResponse, ToolFunction, is_in_tool_function
+from rescind._core.saga._model_success import note_model_write
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._saga import get_saga_context, saga_of_this_workflow
 from rescind._core.saga._savepoint import Mark
@@ -224,6 +226,22 @@ def get_agent_steps(context: SagaContext) -> set[str]:
     return _steps_by_saga.setdefault(context, set())
 
 
+def is_in_agent_run() -> bool:
+    """Return whether the current task belongs to an agent's run, so that any further run is a sub-agent's."""
+    return step_listener.get() is _note_agent_step
+
+
+@dataclass(eq=False)
+class OwnToolCall:
+    """One call of an application's tool function. `has_declared_work` is set once it makes a step or runs an agent."""
+
+    has_declared_work: bool = False
+
+
+enclosing_tool_calls = ContextVar[tuple[OwnToolCall, ...]]("rescind_own_tool_calls", default=())
+"""The calls of tool functions that the current task belongs to."""
+
+
 @dataclass(eq=False)
 class AgentRun:
     """One run of an agent whose adapter knows where each model response begins.
@@ -233,12 +251,14 @@ class AgentRun:
         steps: The steps of the run and its sub-agents, each with its saga.
         deferred: Their deferred calls.
         delegations: The IDs of the run's calls to sub-agents, each with the workflow time at which it times out.
+        is_nested: Whether it begins during another agent's run.
     """
 
     response: ModelResponse = field(default_factory=ModelResponse)
     steps: list[tuple[SagaContext, Record]] = field(default_factory=list[tuple[SagaContext, Record]])
     deferred: list[DeferredCall] = field(default_factory=list[DeferredCall])
     delegations: dict[str, float] = field(default_factory=dict[str, float])
+    is_nested: bool = field(default_factory=is_in_agent_run)
 
     def begin_response(self) -> None:
         """Note that the model is asked again, and so sees the results of its calls."""
@@ -270,6 +290,7 @@ enclosing_runs = ContextVar[tuple[AgentRun, ...]]("rescind_agent_runs", default=
 
 def mark_agent_run() -> AbstractContextManager[None]:
     """Attribute the steps of the block, and of tasks created in it, to an agent."""
+    _note_declared_work()
     return _set_variable(step_listener, _note_agent_step)
 
 
@@ -300,6 +321,14 @@ def _note_agent_step(context: SagaContext, record: Record) -> None:
     get_agent_steps(context).add(record.step)
     for run in enclosing_runs.get():
         run.steps.append((context, record))
+    _note_declared_work()
+    if record.is_saga and is_in_tool_function(context):  # `Saga.step` notes the other writes
+        note_model_write(context, lambda: record.state is RecordState.APPLIED)
+
+
+def _note_declared_work() -> None:
+    for call in enclosing_tool_calls.get():
+        call.has_declared_work = True
 
 
 @contextmanager

@@ -33,7 +33,7 @@ from `temporalio-deepagents` does.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar, copy_context
 from datetime import timedelta
 from typing import Any, cast
@@ -59,17 +59,32 @@ from rescind._core.saga._saga import get_current_saga
 from rescind.agents._errors import GivenUp, agent_config_error
 from rescind.agents._functions import build_function_definitions, index_tools
 from rescind.agents._langchain_messages import State, assign_message_ids, find_last_response, get_tool_calls
-from rescind.agents._langgraph_nodes import OUTCOME_KEY, TOOLS_NODE, UNTRACKED_NODE, LangChainCalls, ToolNodes
+from rescind.agents._langgraph_nodes import (
+    OUTCOME_KEY,
+    TOOLS_NODE,
+    UNTRACKED_NODE,
+    LangChainCalls,
+    ToolNodes,
+    list_undeclared_tools,
+)
 from rescind.agents._outcome import AgentOutcome
+from rescind.agents._own_tools import begin_own_call, require_declared_tools, track_framework_tool
 from rescind.agents._payloads import Function
 from rescind.agents._rich_output import unpack_output
-from rescind.agents._state import Limits, begin_tool_function, find_tool_functions_with, mark_agent_run
-from rescind.agents._tool_calls import AgentCalls, track_framework_tool
+from rescind.agents._state import (
+    Limits,
+    begin_tool_function,
+    find_tool_functions_with,
+    is_in_agent_run,
+    mark_agent_run,
+)
+from rescind.agents._tool_calls import AgentCalls
 from rescind.plans._call_arguments import replace_maps
 from rescind.plans._model_schemas import to_portable_schema
 from rescind.saga import Saga
 
 _MODEL_NODE_KEY = "rescind_model_node"
+_UNDECLARED_TOOLS_KEY = "rescind_undeclared_tools"
 _SAGA_TOOL_TAG = "rescind"
 
 _UNTRACKED_NODE_OPTIONS: dict[str, Any] = {
@@ -128,7 +143,8 @@ def add_tools(
         then: The next node if the model makes no tool call, or calls `AgentOutcome`.
         limits: Limits on calls, rollbacks and output size, per saga.
         tool_node: The graph's own tools, which have no undo. Each call runs in an activity, after Rescind's,
-            and sees the state as JSON.
+            and sees the state as JSON. `run_graph` refuses the graph unless the saga accepts them, for example
+            in its `read_only_calls`.
         tool_node_options: That activity's options. By default it has two minutes and one attempt.
 
     Raises:
@@ -138,16 +154,17 @@ def add_tools(
     for function in build_function_definitions(catalogue):
         if tool_node and function.name in tool_node.tools_by_name:
             raise ToolRefused(function.name, ["tool_node has a tool of the same name; remove it there"])
-    nodes = ToolNodes(catalogue, limits, tool_node, model, then)
-    graph.add_node(
-        TOOLS_NODE, nodes.run_saga_tools, metadata={"execute_in": "workflow", _MODEL_NODE_KEY: model}
-    )
+    options = {**_UNTRACKED_NODE_OPTIONS, **(tool_node_options or {})}
+    is_in_workflow = options["execute_in"] == "workflow"
+    nodes = ToolNodes(catalogue, limits, tool_node, model, then, is_in_workflow=is_in_workflow)
+    undeclared = list_undeclared_tools(tool_node, is_in_workflow=is_in_workflow) if tool_node else []
+    metadata = {"execute_in": "workflow", _MODEL_NODE_KEY: model, _UNDECLARED_TOOLS_KEY: undeclared}
+    graph.add_node(TOOLS_NODE, nodes.run_saga_tools, metadata=metadata)
     graph.add_conditional_edges(model, nodes.route_response, [TOOLS_NODE, then])
     graph.add_conditional_edges(
         TOOLS_NODE, nodes.route_results, [model, then, *([UNTRACKED_NODE] if tool_node else [])]
     )
     if tool_node:
-        options = {**_UNTRACKED_NODE_OPTIONS, **(tool_node_options or {})}
         graph.add_node(UNTRACKED_NODE, cast("Any", nodes.run_untracked_tool), metadata=options)
         graph.add_edge(UNTRACKED_NODE, model)
 
@@ -175,10 +192,13 @@ async def run_graph(
         config: LangGraph configuration, such as `{"recursion_limit": 50}`.
 
     Raises:
-        ApplicationError: With type `AgentRefused` if the graph cannot run in a workflow. No step was started.
+        ApplicationError: With type `AgentRefused` if the graph cannot run in a workflow, or has a tool that a rollback
+            would not undo. No step was started.
         GivenUp: The graph was interrupted or left a tool call unhandled. The saga undoes all steps.
     """
     compiled = _compile_graph(graph) if isinstance(graph, str) else graph
+    if not is_in_agent_run():
+        require_declared_tools(_iter_undeclared_tools(compiled))
     tracker = _CallTracker()
     outer_classifier = activity_classifier.get()
     if get_current_saga() and Patch.AGENT_STATE.is_active():
@@ -198,6 +218,14 @@ async def run_graph(
     if isinstance(last, AIMessage) and get_tool_calls(last):
         raise GivenUp("its last tool call was malformed or not handled")
     return final_state
+
+
+def _iter_undeclared_tools(graph: Pregel[Any, Any, Any, Any]) -> Iterator[str]:
+    """Yield the tools without an undo that `add_tools` or `create_agent` was given."""
+    for node in graph.nodes.values():
+        yield from (node.metadata or {}).get(_UNDECLARED_TOOLS_KEY, ())
+        if isinstance(node.bound, ToolNode):
+            yield from list_undeclared_tools(node.bound, is_in_workflow=True)
 
 
 def get_outcome(state: State) -> AgentOutcome:
@@ -244,6 +272,7 @@ class _CallTracker(AsyncCallbackHandler):
     def __init__(self) -> None:
         self._model_runs = set[UUID | None]()
         self._functions: dict[object, ToolFunction | None] = {}
+        self._endings: dict[UUID, Callable[[], None]] = {}
 
     def find_tool_function(self) -> ToolFunction | None:
         """LangChain gives a tool's function, but not its callbacks, a configuration whose parent is the tool's run."""
@@ -269,11 +298,14 @@ class _CallTracker(AsyncCallbackHandler):
     ) -> None:
         self._functions[run_id] = begin_tool_function("langchain_core")
         if _SAGA_TOOL_TAG not in (tags or ()):
-            track_framework_tool(serialized["name"])
+            track_framework_tool(serialized["name"], is_watched=True)
+            self._endings[run_id] = begin_own_call(serialized["name"])
 
     async def on_tool_end(self, *_: Any, run_id: UUID, **__: Any) -> None:
         if function := self._functions.get(run_id):
             function.end()
+        if end := self._endings.pop(run_id, None):
+            end()
 
     async def on_tool_error(self, *_: Any, run_id: UUID, **__: Any) -> None:
         await self.on_tool_end(run_id=run_id)

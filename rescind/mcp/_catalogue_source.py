@@ -10,7 +10,7 @@ import mcp_types as types
 from mcp import MCPError
 from temporalio.testing import ActivityEnvironment
 
-from rescind import Call, Catalogue, Result, Tool
+from rescind import Call, Catalogue, Request, Result, Tool
 from rescind._core.contract._sensitive import find_secrets, find_sensitive_names, mask_fields
 from rescind._core.ledger._views import EffectView
 from rescind.mcp._responses import (
@@ -18,14 +18,13 @@ from rescind.mcp._responses import (
     JsonObject,
     ToolCall,
     build_result,
-    build_text_block,
     format_call,
 )
 from rescind.mcp._sources import SourceIdentity, parse_request
 from rescind.mcp._upstream import describe_error
 from rescind.mcp._workflows import ChangeInput
+from rescind.parsing._ignored_fields import explain_ignored_fields
 from rescind.plans import entry_of, mcp_tools, redact_secrets
-from rescind.plans._activity_calls import explain_ignored_fields
 
 
 class CatalogueSource:
@@ -64,7 +63,7 @@ class CatalogueSource:
         tool = self._served[call.name]
         key = uuid.uuid4().hex
         run = ActivityEnvironment().run  # the arguments are checked with the converter that will decode them
-        params = Call[Any](request=run(parse_request, tool, call), key=key, undo_key=key)
+        params = Call[Any](request=run(_parse_whole_request, tool, call), key=key, undo_key=key)
         try:
             async with asyncio.timeout(tool.timeout.total_seconds()):
                 is_async = inspect.iscoroutinefunction(tool.forward)
@@ -75,8 +74,7 @@ class CatalogueSource:
         except Exception as error:  # noqa: BLE001  (every tool error is returned to the client)
             message = _hide_secrets(tool, describe_error(error), call.arguments)
             raise CallRejected(f"{call.name} failed: {message}") from None
-        reply = build_result(_hide_secrets(tool, result.model_dump(mode="json"), call.arguments))
-        return self.add_warnings(call, reply)
+        return build_result(_hide_secrets(tool, result.model_dump(mode="json"), call.arguments))
 
     def plan_irreversible(self, call: ToolCall) -> None:
         """Return None: a tool's own refusal is final."""
@@ -84,20 +82,13 @@ class CatalogueSource:
 
     def plan_write(self, call: ToolCall) -> ChangeInput:
         """See `ToolSource`."""
-        parse_request(self._served[call.name], call)
+        _parse_whole_request(self._served[call.name], call)
         return ChangeInput(tool=call.name, request=call.arguments)
 
     def format_result(self, name: str, result: JsonObject) -> JsonObject | None:
         """See `ToolSource`."""
         tool = self._catalogue.get(name)
         return build_result(_hide_secrets(tool, result, {})) if tool else None
-
-    def add_warnings(self, call: ToolCall, reply: JsonObject) -> JsonObject:
-        """See `ToolSource`. The structured content stays as it is, because it must match the output schema."""
-        warning = ActivityEnvironment().run(explain_ignored_fields, self._served[call.name], call.arguments)
-        if not warning:
-            return reply
-        return reply | {"content": [*reply["content"], build_text_block(warning)]}
 
     def describe_call(self, tool: str, request: JsonObject) -> str:
         """See `ToolSource`."""
@@ -111,6 +102,14 @@ class CatalogueSource:
     async def preview_undo(self, effects: Sequence[EffectView]) -> None:
         """Return None: the tools' lookups find conflicts, but a before-image has no textual form."""
         del effects
+
+
+def _parse_whole_request(tool: Tool[Any, Any], call: ToolCall) -> Request:
+    """Return the tool's request, or raise `CallRejected` if it is invalid or the tool would ignore a field."""
+    request = parse_request(tool, call)
+    if ignored := explain_ignored_fields(tool.request_type, call.arguments):
+        raise CallRejected(f"Invalid arguments for {call.name}; nothing was changed: {ignored}")
+    return request
 
 
 def _build_definition(tool: Tool[Any, Any]) -> JsonObject:

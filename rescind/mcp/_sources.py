@@ -71,10 +71,6 @@ class ToolSource(Protocol):
         """Return the response for a stored result of the tool with this MCP or ledger name, or None if it was lost."""
         ...
 
-    def add_warnings(self, call: ToolCall, reply: JsonObject) -> JsonObject:
-        """Return a successful call's response, with a further text block if the tool ignored a field."""
-        ...
-
     def describe_call(self, tool: str, request: JsonObject) -> str:
         """Return a line for the history about a step in the ledger."""
         ...

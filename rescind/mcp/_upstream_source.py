@@ -202,11 +202,6 @@ class UpstreamSource:
             return MCPError.from_error_data(types.ErrorData.model_validate(error))
         return result.get("reply")
 
-    def add_warnings(self, call: ToolCall, reply: JsonObject) -> JsonObject:
-        """Return the reply as it is: only the upstream knows which fields it reads."""
-        del call
-        return reply
-
     def describe_call(self, tool: str, request: JsonObject) -> str:
         """See `ToolSource`."""
         if tool == UNDECLARED_TOOL:

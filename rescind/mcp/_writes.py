@@ -233,7 +233,6 @@ class WriteRunner:
             return build_error(f"{message} {_DO_NOT_REPEAT}", change=write.change)
         if isinstance(reply, Exception) or reply.get("isError"):
             return reply
-        reply = self._source.add_warnings(write.call, reply)
         if not result.get("changed"):
             return reply
         caveat = "" if write.irreversible_arguments is None else " It cannot be undone."

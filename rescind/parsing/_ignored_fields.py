@@ -4,12 +4,12 @@ A validator or a converter may read a key that the type does not declare. So the
 and with another value for it, and the key is reported only if neither changes the result. If the value cannot be
 decoded, as with a plan's references, or is too large for such a trial, only the type decides.
 
-Fields are found at any depth, but the search ends after an argument's first 10,000 values. There is no warning for an
-alias, for a key that a validator reads, or for a model with `extra="allow"`.
+Fields are found at any depth, but the search ends after an argument's first 10,000 values. An alias is not
+reported, nor is a key that a validator reads, or one of a model with `extra="allow"`.
 
-A preview outside a worker does not know the application's payload converter, so it also warns of a key that only the
-converter reads. The same false warning can appear for an argument with several hundred values. In an argument of that
-size, the preview may also miss a misspelt field in a model whose validator sees the raw input.
+Outside a worker, the application's payload converter is unknown, so a key that only the converter reads is reported
+too. That is why a preview only warns. The same can happen in an argument with several hundred values. In an argument of
+that size, the search may also miss a misspelt field in a model whose validator sees the raw input.
 """
 
 from __future__ import annotations
@@ -76,12 +76,17 @@ def find_ignored_fields(model: type[BaseModel], arguments: JsonValue) -> list[Ig
     return ignored[:_MAX_REPORTED]
 
 
-def format_ignored_fields(ignored: Sequence[IgnoredField]) -> str:
-    """Return a sentence for each field, with similar names."""
+def explain_ignored_fields(model: type[BaseModel], arguments: JsonValue) -> str:
+    """Return a sentence for each field that would be ignored, with similar names. The core calls this by name."""
+    ignored = find_ignored_fields(model, arguments)
+    if isinstance(arguments, dict) and build_declared_model(model):
+        # A framework may have dropped these before the request could reject them.
+        known = tuple(model.model_fields)
+        ignored += [IgnoredField((name,), known) for name in arguments if name not in known]
     sentences: list[str] = []
-    for path, known in ignored:
+    for path, known in ignored[:_MAX_REPORTED]:
         name = truncate_text(".".join(map(str, path)), _MAX_NAME_CHARS)
-        sentences.append(f"The field {name} is unknown and is ignored.{nearest(str(path[-1]), known)}")
+        sentences.append(f"The field {name} is unknown. Correct or remove it.{nearest(str(path[-1]), known)}")
     return truncate_text(" ".join(sentences), _MAX_TEXT_CHARS)
 
 
@@ -99,7 +104,7 @@ def _decode(model: type[BaseModel], name: str, value: JsonValue) -> object:
 
 def _find_in_value(schema: Schema, value: JsonValue, decode: _Decoder) -> list[IgnoredField]:
     candidates: list[UndeclaredKey] = []
-    with suppress(Exception):  # a type may have no usable schema, and a warning must never stop a call
+    with suppress(Exception):  # a type may have no usable schema, and that must not stop a call
         candidates = sorted(KeyFinder(schema).find(value), key=lambda key: not key.is_certain)
     ignored = islice(_select_ignored(candidates, value, decode), _MAX_REPORTED)
     return [IgnoredField(key.path, key.known) for key in ignored]

@@ -6,20 +6,21 @@ digest.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import cast
 
 from pydantic import BaseModel, JsonValue, ValidationError
 from pydantic_core import ErrorDetails, InitErrorDetails
 
 from rescind._core.compat._argument_rules import ArgumentRules
-from rescind._core.contract._tool import AnyTool
 from rescind.parsing import Document
 from rescind.parsing._activity_arguments import locate_error
-from rescind.parsing._error_messages import find_schemas_at
-from rescind.parsing._ignored_fields import find_ignored_fields, format_ignored_fields
+from rescind.parsing._error_messages import explain_validation_error, find_schemas_at
 from rescind.parsing._spellings import is_strict
 from rescind.parsing._typed_input import TypedInput
 from rescind.plans._plan import Arguments
+
+_MAX_EXPLAINED_ERRORS = 10
 
 _EXACT_FLOAT_LIMIT = 2**53
 """From here on, a float may have lost digits."""
@@ -45,22 +46,23 @@ def check_call_arguments(model: type[BaseModel], arguments: Arguments, text: str
     return arguments
 
 
-def explain_ignored_fields(tool: AnyTool, arguments: Arguments, *, is_queued: bool = False) -> str:
-    """Return what a model must know after a call that ignored some of its fields, or else an empty string."""
-    ignored = find_ignored_fields(tool.request_type, arguments)
-    if not ignored:
-        return ""
-    if is_queued:
-        advice = "The call is queued nevertheless. Roll back past it before you repeat it, or both will run."
-    elif tool.read_only:
-        advice = "The call ran nevertheless. It only reads, so you can repeat it."
-    elif tool.is_reversible and not tool.stands(arguments):
-        advice = (
-            "The call ran nevertheless. It must be undone before you repeat it, or it takes effect twice."
-        )
-    else:
-        advice = "The call ran nevertheless, and cannot be undone. If you repeat it, it takes effect twice."
-    return f"{format_ignored_fields(ignored)} {advice}"
+def explain_written_decimals(model: type[BaseModel], arguments: Arguments, text: str) -> str:
+    """Describe the decimals that are refused as the model wrote them in `text`, such as 42.00. It writes no marker."""
+    typed = TypedInput(Document(arguments, text, is_json=True))
+    errors = [
+        typed.quote(error, locate_error(arguments, error)[0])
+        for error in typed.find_refused_arguments(model, arguments)
+        if error["type"] == "int_type" and isinstance(error["input"], float)
+    ]
+    return explain_errors(model, errors)
+
+
+def explain_errors(model: type[BaseModel], errors: Sequence[ErrorDetails]) -> str:
+    """Describe the first few errors in a call's arguments."""
+    return "; ".join(
+        explain_validation_error(model, error).about(".".join(map(str, error["loc"])))
+        for error in errors[:_MAX_EXPLAINED_ERRORS]
+    )
 
 
 def check_resolved_arguments(

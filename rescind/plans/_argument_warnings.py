@@ -1,4 +1,4 @@
-"""Warns of a plan's arguments that a tool accepts, but that would not reach it as their author expects."""
+"""Finds a plan's arguments that a tool accepts, but that would not reach it as their author expects."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from rescind.plans._plan import Problem, ProblemCode, Step, ValuePath, make_prob
 
 
 def check_unread_arguments(steps: Mapping[int, Step], tools: Mapping[str, AnyTool]) -> Iterator[Problem]:
-    """Yield a warning for each ignored field and each empty value, also in fallbacks and in an `otherwise`."""
+    """Yield a problem for each ignored field and each empty value, also in fallbacks and in an `otherwise`."""
     suggest = Nearest()
     for index, step in steps.items():
         for subpath, name, arguments in step.tries():

@@ -62,7 +62,7 @@ def _may_stand(tool: AnyTool, arguments: Arguments) -> bool:
 
 async def run_model_step(saga: Saga, tool: AnyTool, request: BaseModel, name: str | None = None) -> BaseModel:
     """Run a step whose request a model chose, in a plan or through MCP."""
-    call = ModelCall(ModelResponse())
+    call = ModelCall(ModelResponse(), is_planned=True)
     call.note_request(get_saga_context(saga), tool, request)
     step = saga.step(tool, request, name=name)
     result: BaseModel = await (call.run(step) if call.is_permanent else step)

@@ -84,7 +84,9 @@ def test_rejected_run_is_undone_and_notifies_operations_once(
 @pytest.mark.release
 @pytest.mark.parametrize("mode", ["--yes", "--steps"])
 def test_approved_run_commits_without_notice(application: Application, name: str, mode: str) -> None:
-    with start_agent(application, name, mode, calls(("finish", {"summary": "ready"}))) as process:
+    with start_agent(
+        application, name, mode, calls(("finish", {"summary": "ready", "success": True}))
+    ) as process:
         decide(application, process, "approve", name, exit_code=0)
     assert list_effects(application, name) == {*ENVIRONMENT, "message"}
     assert count_notices(application, name) == (0, 0)

@@ -106,7 +106,6 @@ def test_parent_recovers_from_failed_sub_agents_with_one_payment(
     replace_text(project / "agent_worker.py", "PydanticAIPlugin()", plugin)
     replace_text(project / "agent_worker.py", "from assistant", f"{imports}\nfrom assistant")
     replace_text(assistant, "import TOOLS", "import TOOLS\n    from delegation import delegate_to")
-    replace_text(assistant, "Saga()", 'Saga(undoable_only=True, read_only_calls=["delegate"])')
     replace_text(assistant, "run(agent,", "run(agent.clone(tools=[delegate_to(agent, saga)]),")
     attempt = [calls(("delegate", {"task": "Pay"})), calls(charge("1", "charge"))]
     failed = report_outcome(success=False, summary="Sold out.")

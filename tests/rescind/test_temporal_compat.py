@@ -89,6 +89,7 @@ OPTIONAL_HOOKS = {
     "patch_openai_model_input",
     "hook_openai_runs",
     "hook_openai_tools",
+    "get_openai_tool_call",
 }
 """These have checks of their own, or do nothing on an SDK that has changed."""
 PUBLIC_NAMES = (

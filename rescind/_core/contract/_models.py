@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Generator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import TYPE_CHECKING, Annotated, Any, Generic, Literal, Self, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Annotated, Any, Generic, Literal, TypeAlias, TypeVar
 
 from pydantic import (
     BaseModel,
@@ -15,7 +14,6 @@ from pydantic import (
     Field,
     GetCoreSchemaHandler,
     JsonValue,
-    ValidationError,
     ValidationInfo,
 )
 from pydantic_core import CoreSchema, core_schema
@@ -36,9 +34,6 @@ from a request's reads.
 
 ALL_FIELDS = "__dict__"
 """The attribute that dumping, copying, formatting or iterating a request reads."""
-
-WARNING_KEY = "rescind_warning"
-"""The member of an agent's tool output that names the fields which the tool ignored."""
 
 
 class FrozenModel(BaseModel):
@@ -65,8 +60,7 @@ class Request(FrozenModel, extra="forbid", strict=True):
 class Result(FrozenModel, extra="forbid", strict=True):
     """Base class of tool results.
 
-    Validation is strict, and unknown fields are rejected. The constructor, `model_validate` and `model_validate_json`
-    ignore only `rescind_warning`, which `AgentCalls` can add to a tool's output for the model.
+    Validation is strict, and unknown fields are rejected.
 
     Attributes:
         changed: False if the external state already matched the request. Such a step is a no-op, and is undone only
@@ -74,37 +68,6 @@ class Result(FrozenModel, extra="forbid", strict=True):
     """
 
     changed: bool = True
-
-    # A field would change the schema, and a validator would make strict fields refuse a date or a tuple in JSON.
-    if not TYPE_CHECKING:  # type checkers keep Pydantic's signatures
-
-        def __init__(self, /, **data: Any) -> None:
-            super().__init__(**_drop_warning(data))
-
-        # Without this mark, Pydantic would pass all input through `__init__`, with the same effect as a validator.
-        __init__.__pydantic_base_init__ = True
-
-        @classmethod
-        def model_validate(cls, obj: Any, **options: Any) -> Self:
-            """Validate an object as Pydantic does, but ignore `rescind_warning`."""
-            return super().model_validate(_drop_warning(obj), **options)
-
-        @classmethod
-        def model_validate_json(cls, json_data: str | bytes | bytearray, **options: Any) -> Self:
-            """Validate JSON as Pydantic does, but ignore `rescind_warning`."""
-            try:
-                return super().model_validate_json(json_data, **options)
-            except ValidationError as error:
-                if all(detail["loc"] != (WARNING_KEY,) for detail in error.errors()):
-                    raise
-            return super().model_validate_json(json.dumps(_drop_warning(json.loads(json_data))), **options)
-
-
-def _drop_warning(data: object) -> object:
-    if type(data) is not dict:
-        return data
-    members = cast("dict[object, object]", data)
-    return {name: value for name, value in members.items() if name != WARNING_KEY}
 
 
 RequestT = TypeVar("RequestT", bound=Request)

@@ -246,6 +246,8 @@ class Tool(
             If the saga fails, an operator is notified immediately. It counts as approved, unless a model chose it.
         loses_if: A `(field, value)` pair that marks a request as destroying something that the undo cannot restore.
             Such a request needs approval unless the tool is pre-approved. The undo restores the rest.
+        allow_repeats: An equal call does no harm, as with a tool that overwrites a value. A model that repeats a call
+            is then not asked whether it means to, and a replan that nobody reviews may repeat one.
         quick: Calls finish within seconds, and run as local activities under `RescindPlugin(quick_steps=True)`.
 
     Raises:
@@ -291,6 +293,7 @@ class Tool(
     verify_within: timedelta | None = None
     undoes_remainder: bool = False
     authoritative_lookup: bool = False
+    allow_repeats: bool = False
 
     @overload
     def __init__(
@@ -574,6 +577,7 @@ class ToolOptions(ReadOnlyToolOptions, total=False):
     verify_within: timedelta | None
     undoes_remainder: bool
     authoritative_lookup: bool
+    allow_repeats: bool
 
 
 AnyTool = Tool[Any, Any]

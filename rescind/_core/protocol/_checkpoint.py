@@ -86,6 +86,7 @@ class SagaCheckpoint(FrozenModel):
         grades: The distinct grades of the compensations so far, including those of child sagas.
         under: The position in the root saga, if this is a child saga.
         unannounced: Those of `beside` that can still cause an alert, if any.
+        has_unchecked_writes: Whether the next run must check a model's success before it commits.
     """
 
     steps: int = 0
@@ -97,6 +98,7 @@ class SagaCheckpoint(FrozenModel):
     grades: tuple[Grade, ...] = ()
     under: ChildSagaPosition | None = None
     unannounced: UnannouncedCalls | None = None
+    has_unchecked_writes: bool = False
 
     def standing(self) -> Iterator[str]:
         """Yield the applied steps, including no-ops."""

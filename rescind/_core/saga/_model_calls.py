@@ -4,14 +4,16 @@ A model asks for a booking and its confirmation in one response, so the email mu
 A model that reads "timed out" wires the money again, so nothing may be written once a step is in doubt.
 The workflow's own calls are never stopped, because its code has seen the failure.
 
-`Saga.step` uses this module in three stages:
+`Saga.step` uses this module in four stages:
 
 1. `ModelCall.find` tells whether a model makes the call. An adapter of `rescind.agents` says so through context
    variables. Without an adapter, a framework's module on the call stack shows it.
 2. `ModelCall.watch` notes in the call's `ModelResponse` that a reversible call is running, or has failed.
 3. `ModelCall.admit` makes an irreversible call wait for the response's reversible calls, and rejects it if one failed.
+   A *message* waits too. It is a call to a tool with `stands_if`, such as an email, which an undo can only correct.
+4. `ModelCall.reject_repeat` asks the model once whether it means a call that equals one of the saga's steps.
 
-The calls that one tool function of the application makes are an exception to the last rule, because that function sees
+The calls that one tool function of the application makes are an exception to the third rule, because that function sees
 each result before its next call. `ModelCall._is_unseen` decides this.
 
 These decisions choose commands. Recognizing another framework or stopping another call therefore needs a `Patch`.
@@ -23,6 +25,7 @@ import asyncio
 import functools
 import importlib
 import inspect
+import itertools
 import re
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import contextmanager, suppress
@@ -31,7 +34,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar
 from weakref import WeakKeyDictionary, ref
 
-from pydantic import BaseModel
+from pydantic import BaseModel, JsonValue
 from temporalio import workflow
 
 from rescind._core.compat._argument_rules import ArgumentRules
@@ -42,6 +45,7 @@ from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.protocol._states import RecordState
 from rescind._core.saga._agent_frameworks import model_request_counts
 from rescind._core.saga._concurrency import is_workflow_cancelled
+from rescind._core.saga._model_writes import RefusedRepeat, fill_defaults, record_refusal
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._state import SagaContext
 
@@ -57,6 +61,12 @@ _TOOL_MODULE_PATTERN = re.compile(
     r"|(google\.adk\.tools|langchain_core\.tools|pydantic_ai\.toolsets)\..+)"
 )
 
+_moments = itertools.count()
+"""Orders responses and refusals. Workflows share it, so only the order of two values is the same on replay."""
+
+given_arguments = ContextVar[JsonValue]("rescind_given_arguments", default=None)
+"""Set by an adapter around an `activity_as_tool` that drops unknown fields, to the arguments that the model gave."""
+
 
 @dataclass(eq=False)
 class ModelResponse:
@@ -69,6 +79,7 @@ class ModelResponse:
         delegations: The sub-agents and savepoints that its calls have begun and not ended.
         failed: The calls that have failed, each with its name and the saga's number of model requests at that time.
         order: Held by an adapter's call while it waits for the delegations, so that later calls do not overtake it.
+        begun: A value of `_moments`. The model cannot have read of anything that happened later.
     """
 
     source: ClassVar = ContextVar[Callable[[], "ModelResponse"] | None]("rescind_response", default=None)
@@ -78,6 +89,7 @@ class ModelResponse:
     delegations: list[ModelCall] = field(default_factory=list["ModelCall"])
     failed: dict[ModelCall, tuple[str, int]] = field(default_factory=dict["ModelCall", tuple[str, int]])
     order: asyncio.Lock = field(default_factory=asyncio.Lock)
+    begun: int = field(default_factory=lambda: next(_moments))
 
     @staticmethod
     def count(context: SagaContext) -> int:
@@ -152,6 +164,9 @@ class ModelCall:
             tool directly.
         is_skipped: Whether it was not run because of its arguments, or because another call of the response failed.
         is_permanent: Whether the model chose a request that matches `stands_if`, which makes the call irreversible.
+        is_message: Whether its tool has `stands_if`, so that it waits for the response's other reversible calls.
+        is_own_code: Whether the application's tool function chose its request, which is then never taken for a repeat.
+        is_planned: Whether it belongs to no agent's run, because a plan, an MCP client or the commit makes it.
     """
 
     response: ModelResponse
@@ -163,6 +178,9 @@ class ModelCall:
     is_in_new_task: bool = False
     is_skipped: bool = False
     is_permanent: bool = False
+    is_message: bool = False
+    is_own_code: bool = False
+    is_planned: bool = False
 
     @classmethod
     def from_adapter(cls, context: SagaContext, *, knows_response: bool) -> ModelCall:
@@ -208,6 +226,7 @@ class ModelCall:
             requests=requests,
             function=function,
             is_in_new_task=is_in_new_task,
+            is_own_code=kind == "function",
         )
 
     @staticmethod
@@ -223,14 +242,16 @@ class ModelCall:
             )
 
     def note_request(self, context: SagaContext, tool: AnyTool, request: object) -> None:
-        """Set `is_permanent`. A request that the application's tool function builds is workflow code."""
+        """Set `is_permanent` and `is_message`. A request that a tool function builds is never permanent."""
         if tool.stands_if and self.kind != "function" and isinstance(request, BaseModel):
             with suppress(ValueError):  # the step is rejected as not serializable
                 stands = tool.stands(request) or tool.stands(dump_request(request))
                 self.is_permanent = stands and Patch.APPROVE_PERMANENT_CALLS.is_active_for(context.key)
+        if tool.stands_if and not self.is_planned:
+            self.is_message = Patch.HOLD_MESSAGES.is_active_for(context.key)
 
     def require_valid_arguments(self, context: SagaContext, tool: AnyTool, request: BaseModel) -> None:
-        """Raise `SagaRefused` for a value from `activity_as_tool` that the activity would misread, such as 149.99."""
+        """Raise `SagaRefused` if an activity would misread a value from `activity_as_tool`, or ignore a field."""
         if self.kind not in ("needs_text", "shows_errors"):
             return
         # Workers without agents never load this layer.
@@ -244,6 +265,46 @@ class ModelCall:
         if problems and rules.are_enforced():
             self.is_skipped = True
             raise SagaRefused(f"Invalid arguments; nothing was done: {problems}")
+        # With "shows_errors", the framework passes the model's values on as they are.
+        given = dict(request) if self.kind == "shows_errors" else given_arguments.get()
+        fields = importlib.import_module("rescind.parsing._ignored_fields")
+        ignored = fields.explain_ignored_fields(tool.request_type, given)
+        if record_refusal("arguments", is_refused=bool(ignored)):
+            self.is_skipped = True
+            raise SagaRefused(f"Invalid arguments; nothing was done: {ignored}")
+
+    def reject_repeat(self, context: SagaContext, tool: AnyTool, request: JsonValue) -> None:
+        """Raise `SagaRefused` for a call that equals a step, unless the model has been told so and insists.
+
+        Two coffees, or a mode that is set back, look like a slip that pays twice. Only the model knows which it is.
+        """
+        if self.is_own_code or self.is_planned or not Patch.CHECK_MODEL_WRITES.is_active_for(context.key):
+            return
+        writes = context.model_writes
+        request = fill_defaults(tool, request)
+        is_meant = self._use_refusal(context, tool, request) or tool.allow_repeats
+        step = None if is_meant else writes.find_equal_step(context.records, tool, request)
+        if not record_refusal("repeat", is_refused=step is not None):
+            return
+        name = format_tool_name(tool.name)
+        self.is_skipped = True
+        self.note_failure(context, name)
+        refusal = RefusedRepeat(tool.name, request, next(_moments), ModelResponse.count(context))
+        writes.refused_repeats.append(refusal)
+        raise SagaRefused(
+            f"{name} was not run, because {step or 'an earlier step'} has already made the same call. Only if you need "
+            "it once more, such as for a second item or to set a value back, call it again, and it will run"
+        )
+
+    def _use_refusal(self, context: SagaContext, tool: AnyTool, request: JsonValue) -> bool:
+        """Use up one refusal of an equal call that preceded this call's response, and return whether there was one."""
+        refusals = context.model_writes.refused_repeats
+        for refusal in refusals:
+            is_later = self.response.begun > refusal.moment or self.requests > refusal.requests
+            if is_later and (refusal.tool, refusal.request) == (tool.name, request):
+                refusals.remove(refusal)
+                return True
+        return False
 
     async def run(self, step: Awaitable[Any]) -> Any:
         """Run a step as this call, although its task's stack does not show the framework."""
@@ -306,7 +367,8 @@ class ModelCall:
         """Raise `SagaRefused` unless the call may become a step. No approver has been asked yet."""
         if self.kind and not self.is_in_new_task:
             context.extension.reject_if_deferred(tool.name)
-        if self.is_permanent or (not tool.is_reversible and Patch.SKIP_AFTER_FAILED_CALL.is_active()):
+        is_held = self.is_permanent or self.is_message
+        if is_held or (not tool.is_reversible and Patch.SKIP_AFTER_FAILED_CALL.is_active()):
             if self.kind:  # a call through an adapter has already waited for the delegations
                 await self.wait_for_delegations()
             await self.require_other_calls(context, tool)
@@ -340,8 +402,8 @@ class ModelCall:
 
     def _must_await(self, other: ModelCall) -> bool:
         """Return whether this irreversible call has to wait for a running call of its response."""
-        # Permanent calls are among the running ones, and must not wait for themselves or each other.
-        if self.is_permanent and other.is_permanent:
+        # Permanent calls and messages are among the running ones, and must not wait for themselves or each other.
+        if all(each.is_permanent or each.is_message for each in (self, other)):
             return False
         return self._is_unseen(other) and not other.is_detached
 
@@ -364,6 +426,15 @@ class ModelCall:
         # The function has passed both to `AgentCalls`. Calls that it passes together, from sibling tasks, are a model's
         # response and not its own sequence.
         return other.function_task in self.earlier_tasks
+
+
+def is_in_tool_function(context: SagaContext) -> bool:
+    """Return whether a model of this saga has called the current code. Unlike `ModelCall.find`, it writes no marker."""
+    task = asyncio.current_task()
+    function = ToolFunction.source.get()()
+    if function and function.context is context:
+        return function.ended_at is None
+    return task is not context.task and _find_tool_kind(task) is not None
 
 
 def _find_tool_kind(task: asyncio.Task[Any] | None) -> tuple[str | None, str] | None:

@@ -165,6 +165,7 @@ DEPLOY_CONTAINER = Tool(
     system=identify_engine,
     acts_on=("container/{service}",),
     detect_conflicts=True,
+    allow_repeats=True,
     risk=Risk.MEDIUM,
     timeout=timedelta(seconds=35),
     undo_timeout=timedelta(seconds=35),

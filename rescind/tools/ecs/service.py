@@ -175,6 +175,7 @@ DEPLOY_SERVICE = Tool(
     system=lambda request: identify_ecs(request.cluster, request.service),
     acts_on=("ecs/{cluster}/{service}",),
     detect_conflicts=True,
+    allow_repeats=True,
     risk=Risk.MEDIUM,
     timeout=timedelta(seconds=ATTEMPT_TIMEOUT_SECONDS),
     retries=Retries(maximum_attempts=30, maximum_interval=timedelta(seconds=5)),

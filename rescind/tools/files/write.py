@@ -182,6 +182,7 @@ WRITE_FILE = Tool(
     quick=True,
     acts_on=("files/{folder}/{path}",),
     detect_conflicts=True,
+    allow_repeats=True,
     risk=Risk.LOW,
     timeout=timedelta(seconds=5),
     undo_timeout=timedelta(seconds=5),

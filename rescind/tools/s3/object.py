@@ -191,6 +191,7 @@ PUT_OBJECT = Tool(
     system=identify_s3,
     acts_on=("s3/{bucket}/{key}",),
     detect_conflicts=True,
+    allow_repeats=True,
     risk=Risk.MEDIUM,
     timeout=timedelta(seconds=15),
     undo_timeout=timedelta(seconds=20),

@@ -212,7 +212,7 @@ async def agent(sagas: Sagas) -> Handle:
             make("b"),
             calls(("undo_to", {"savepoint": "savepoint-1"})),
             make("c"),
-            calls(("finish", {"summary": "done"})),
+            calls(("finish", {"summary": "done", "success": True})),
         ]
         async with planner_worker(sagas.client, TOOLS) as queue:
             params = RunAgentInput(

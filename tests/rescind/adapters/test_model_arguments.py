@@ -1,24 +1,20 @@
 """What an activity receives when a running plan or an agent supplies its arguments."""
 
 import asyncio
-import json
 import uuid
 from collections import defaultdict
 from dataclasses import dataclass
-from datetime import date
 from typing import Any
 
 import pytest
-from pydantic import ValidationError
 from temporalio import activity, workflow
-from temporalio.client import Client
+from temporalio.client import Client, WorkflowFailureError
 from temporalio.worker import UnsandboxedWorkflowRunner
 
-from rescind import Result, Saga, undoable
+from rescind import Saga, undoable
 from rescind._core.saga._patches import Patch
-from rescind.agents import AgentCalls, Limits, RunAgent, RunAgentInput, undoable_tool
-from rescind.agents._payloads import MODEL_TURN_ACTIVITY, ModelToolCall, ModelTurnInput, ModelTurnResult
-from rescind.plans import ExecutePlan, ExecutePlanInput, Plan
+from rescind.agents import AgentCalls, AgentOutcome, undoable_tool
+from rescind.plans import ExecutePlan, ExecutePlanInput, Plan, check
 from tests.rescind.conftest import NewWorker
 from tests.support.app import define_client
 
@@ -140,82 +136,40 @@ class PayWithTypos:
     @workflow.run
     async def run(self, owner: str) -> list[str]:
         async with Saga() as saga:
-            typo = {"fare": {"owner": owner, "curency": "usd"}}
             calls = AgentCalls(saga, TOOLS)
             outputs = [
-                await calls.call("activity-pay_fare", {"fare": {"owner": owner, "currency": "usd"}}),
-                await calls.call("activity-pay_fare", typo),
-                await AgentCalls(saga, TOOLS, limits=Limits(max_output_bytes=20)).call(
-                    "activity-pay_fare", typo
-                ),
-                await calls.call("note_fare", typo),
+                await calls.call_or_error_text(function, {"fare": {"owner": owner, field: "usd"}})
+                for function in ("activity-pay_fare", "note_fare")
+                for field in ("curency", "currency")
             ]
+            AgentOutcome(success=True, summary="").require_success()
             await saga.commit(final=True)
         return outputs
 
 
-async def test_call_with_an_ignored_field_runs_and_keeps_its_value(
+async def test_call_with_an_ignored_field_is_not_run(
     client: Client, new_worker: NewWorker, task_queue: str
 ) -> None:
     owner = str(uuid.uuid4())
-    async with new_worker(workflows=[PayWithTypos], max_cached_workflows=1):
-        *outputs, bare = await client.execute_workflow(
-            PayWithTypos.run, owner, id=owner, task_queue=task_queue
-        )
-    correct, misspelt, shortened = map(json.loads, outputs)
-    assert BOOKS[owner] == ["usd", "eur", "eur", "eur"]
-    assert "fare.curency" in misspelt.pop("rescind_warning")
-    assert misspelt == correct == {"value": {"receipt": "r" * 100}}
-    assert shortened.keys() == {"shortened", "rescind_warning"}
-    assert bare == "noted"
+    async with new_worker(workflows=[PayWithTypos], max_cached_workflows=0):
+        outputs = await client.execute_workflow(PayWithTypos.run, owner, id=owner, task_queue=task_queue)
+    assert BOOKS[owner] == ["usd", "usd"]
+    assert ["fare.curency" in output for output in outputs] == [True, False, True, False]
 
 
-@pytest.mark.parametrize("parse", ["model_validate_json", "model_validate", "constructor"])
-def test_result_ignores_the_warning_and_stays_strict(parse: str) -> None:
-    class Sent(Result):
-        parcels: int
-        day: date
-
-    day = date(2099, 1, 10)
-
-    def read(**members: Any) -> Sent:
-        output = {"parcels": 1, "day": day, "rescind_warning": "crm_id was ignored"} | members
-        if parse == "model_validate_json":
-            return Sent.model_validate_json(json.dumps(output, default=str))
-        return Sent.model_validate(output) if parse == "model_validate" else Sent(**output)
-
-    assert read() == Sent(parcels=1, day=day)
-    assert Sent.model_json_schema()["properties"].keys() == {"changed", "parcels", "day"}
-    for wrong in ({"parcels": "1"}, {"other": 1}):
-        with pytest.raises(ValidationError) as raised:
-            read(**wrong)
-        assert [error["loc"] for error in raised.value.errors()] == [tuple(wrong)]
-
-
-async def test_model_is_told_of_an_ignored_field_and_can_undo_and_repeat_the_call(
+async def test_plan_with_an_ignored_field_is_refused_by_the_worker_and_warned_of_elsewhere(
     client: Client, new_worker: NewWorker, task_queue: str
 ) -> None:
     owner = str(uuid.uuid4())
-    outputs: list[Any] = []
-
-    @activity.defn(name=MODEL_TURN_ACTIVITY)
-    async def answer(params: ModelTurnInput) -> ModelTurnResult:
-        outputs[:] = [result.words for turn in params.turns for result in turn.heard]
-        script = [
-            ("savepoint", {}),
-            ("note_fare", {"fare": {"owner": owner, "curency": "usd"}}),
-            ("undo_to", {"savepoint": "savepoint-1"}),
-            ("note_fare", {"fare": {"owner": owner, "currency": "usd"}}),
-            ("finish", {"summary": "", "success": True}),
-        ]
-        function, arguments = script[len(params.turns)]
-        call = ModelToolCall(call="1", function=function, arguments=json.dumps(arguments))
-        return ModelTurnResult(said=None, words="", calls=[call])
-
-    order = RunAgentInput(goal="Note the fare", model="a:b", tools=["function.note_fare"])
-    async with new_worker(workflows=[RunAgent], activities=[answer], max_cached_workflows=1):
-        await client.execute_workflow(RunAgent.run, order, id=owner, task_queue=task_queue)
-    output = json.loads(outputs[1])
-    assert BOOKS[owner] == ["usd"]
-    assert output["value"] == "noted"
-    assert "fare.curency" in output["rescind_warning"]
+    step = {
+        "id": "pay",
+        "tool": "activity.pay_fare",
+        "arguments": {"fare": {"owner": owner, "curency": "usd"}},
+    }
+    checked = check({"steps": [step]}, TOOLS)
+    assert (checked.problems, [each.fault for each in checked.warnings]) == ([], ["unknown_field"])
+    order = ExecutePlanInput(plan=checked.plan)
+    async with new_worker(workflows=[ExecutePlan]):
+        with pytest.raises(WorkflowFailureError) as raised:
+            await client.execute_workflow(ExecutePlan.run, order, id=owner, task_queue=task_queue)
+    assert (raised.value.cause.type, BOOKS[owner]) == ("PlanRefused", [])

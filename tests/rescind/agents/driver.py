@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Literal
 
@@ -54,7 +53,7 @@ class Goal(BaseModel):
     graph: str = "maker"
     turns: int = 1
     conversations: list[str] = []
-    undoable_only: bool = False
+    undoable_only: bool | None = False
     read_only_calls: list[str] = []
     has_sub_agent: bool = False
     extra_tool: Literal["plain", "unregistered"] | None = None
@@ -114,7 +113,10 @@ async def _run_to_success(saga: Saga, goal: Goal, run_turn: RunTurn) -> str:
 async def _chat(goal: Goal, run_turn: RunTurn, number: int, conversation: str) -> str:
     try:
         async with ChatTurn(
-            number, conversation=conversation, approved=["toy.tell_world", "toy.make_dear"]
+            number,
+            conversation=conversation,
+            approved=["toy.tell_world", "toy.make_dear"],
+            undoable_only=False,
         ) as saga:
             summary = await _run_to_success(saga, goal, run_turn)
             await saga.commit()
@@ -189,6 +191,22 @@ async def bring_back(world: str, name: str) -> None:
     toy.WORLDS[world].take_away(name)
 
 
+@activity.defn
+async def give_tip(world: str, gift: int) -> None:
+    """Give a tip."""
+    toy.WORLDS[world].log.append(f"tip {gift}")
+
+
+@activity.defn
+async def take_tip(world: str) -> None: ...
+
+
+@activity.defn
+async def send_card(world: str, name: str, padding: str | None = None) -> None:
+    """Send a card, which can only be corrected."""
+    toy.WORLDS[world].make(name, "sent")
+
+
 async def lend(world: str) -> int:
     """Borrow a ladder from workflow code."""
     return await workflow.execute_activity(
@@ -241,16 +259,9 @@ def save_note(world: str, name: str) -> str:
     return {"id": name}  # type: ignore[return-value]
 
 
-@dataclass
-class Finish:
-    """A nested argument."""
-
-    colour: str = "made"
-
-
-def hand_back(world: str, name: str, finish: Finish | None = None):
+def hand_back(world: str, name: str):
     """Make a thing, and return the value that the test has planned for it."""
-    toy.WORLDS[world].make(name, (finish or Finish()).colour)
+    toy.WORLDS[world].make(name, "made")
     return toy.WORLDS[world].plan[f"return {name}"][0]
 
 
@@ -294,6 +305,15 @@ TOOLS = [
         detect_conflicts=True,
     ),
     undoable(borrow, undo=bring_back, idempotent=True, undo_idempotent=True, creates=True),
+    undoable(give_tip, undo=take_tip, idempotent=True, undo_idempotent=True, creates=True),
+    undoable(
+        send_card,
+        undo=bring_back,
+        stands_if=("padding", "leave"),
+        idempotent=True,
+        undo_idempotent=True,
+        creates=True,
+    ),
     undoable_tool(hand_back, undo=unpin, failed_if=lambda _: False, undo_idempotent=True, creates=True),
     undoable_tool(
         langchain_tool(hand_back_pair, response_format="content_and_artifact"),

@@ -12,7 +12,7 @@ from temporalio.client import Client
 from temporalio.exceptions import ApplicationError
 
 from rescind import RescindPlugin, Risk, Saga, SagaRefused, SagaReport, StepFailed
-from rescind.agents import AgentCalls, ChatTurn, GivenUp, Limits, undoable_tool
+from rescind.agents import AgentCalls, AgentOutcome, ChatTurn, GivenUp, Limits, undoable_tool
 from tests.rescind import toy_world as toy
 from tests.rescind.approvals.conftest import People
 from tests.rescind.namespaces import define_task_queue
@@ -25,6 +25,11 @@ APPROVED = [toy.TELL_WORLD]
 
 Program = Callable[[], Awaitable[Any]]
 PROGRAMS: dict[str, Program] = {}
+
+
+async def commit_success(saga: Saga, *, final: bool | None = None) -> None:
+    AgentOutcome(success=True, summary="").require_success()
+    await saga.commit(final=final)
 
 
 @workflow.defn(sandboxed=False)
@@ -86,7 +91,7 @@ async def test_irreversible_call_after_a_failed_one_asks_nobody_until_the_model_
             )
             await model.call_all([script.make("b", "misspelt"), script.tell("booked")])
             await model.call_all([script.tell("sorry")])
-            await saga.commit()
+            await commit_success(saga)
 
     people = People(await script.start(program))
     await people.asked("tell_world#1")
@@ -108,7 +113,7 @@ async def test_only_a_reversible_failure_of_the_same_response_stops_a_call(
             await asyncio.gather(
                 model.call_all([script.make("sold_out")]), model.call_all([script.tell("other")])
             )
-            await saga.commit()
+            await commit_success(saga)
 
     await script.run(program)
     assert list(world.things) == ["batch", "later", "other"]
@@ -139,7 +144,7 @@ async def test_deferred_calls_run_once_at_the_commit_with_their_approval(
             told = await AgentCalls(saga, TOOLS).call_all(
                 [script.tell("mail"), script.tell("mail"), script.tell(["invalid"]), script.make("a")]
             )
-            await saga.commit(final=True)
+            await commit_success(saga, final=True)
         return told
 
     people = People(await script.start(program))
@@ -198,7 +203,7 @@ async def test_each_rollback_drops_only_the_deferred_calls_that_it_covers(
                         raise ApplicationError("no")
 
             await asyncio.gather(fail_in_savepoint(), model.call_all([script.tell("shared")]))
-            await saga.commit(final=True)
+            await commit_success(saga, final=True)
         async with Saga(key="rolled back", approved=APPROVED) as saga:
             await AgentCalls(saga, TOOLS, limits=DEFER).call(*script.tell("by saga"))
             assert (await saga.rollback()).deferred == []
@@ -215,8 +220,8 @@ async def test_deferred_call_that_fails_rolls_back_even_if_the_error_is_caught(
             model = AgentCalls(saga, TOOLS, limits=DEFER)
             await model.call_all([script.make("a"), script.tell("sold_out"), script.tell("next")])
             with suppress(StepFailed):
-                await saga.commit(final=True)
-            await saga.commit(final=True)
+                await commit_success(saga, final=True)
+            await commit_success(saga, final=True)
 
     assert (await sagas.failure(await script.start(program))).type == "SagaUndone"
     assert (world.things, dict(world.makes)) == ({}, {"a": 1})
@@ -226,7 +231,7 @@ async def test_queue_cannot_be_lost_to_a_parent_or_the_next_run(script: Script, 
     async def child() -> None:
         async with Saga(approved=APPROVED) as saga:
             await AgentCalls(saga, TOOLS, limits=DEFER).call_all([script.make("a"), script.tell("child")])
-            await saga.commit()
+            await commit_success(saga)
 
     async def program() -> None:
         async with Saga(approved=APPROVED) as saga:
@@ -235,7 +240,7 @@ async def test_queue_cannot_be_lost_to_a_parent_or_the_next_run(script: Script, 
             await AgentCalls(saga, TOOLS, limits=DEFER).call(*script.tell("mail"))
             with suppress(SagaRefused):
                 workflow.continue_as_new(script.register(child))
-            await saga.commit(final=True)
+            await commit_success(saga, final=True)
 
     await script.run(program)
     assert dict(world.makes) == {"mail": 1}
@@ -263,7 +268,7 @@ async def test_kept_tools_join_each_turn_with_their_limits(script: Script, world
             AgentCalls(saga, [], limits=DEFER)
             model, late = AgentCalls(saga, TOOLS), asyncio.create_task(call_late())
             await model.call(*script.make("a"))
-            await saga.commit()
+            await commit_success(saga)
         async with ChatTurn(2, approved=APPROVED) as saga:
             await model.call_all([script.make("b"), script.tell("dropped")])
             await saga.rollback()
@@ -275,7 +280,7 @@ async def test_kept_tools_join_each_turn_with_their_limits(script: Script, world
                     await model.call(*script.make("tried"))
                     await model.call("give_up", {})
             await model.call_all([("undo", {"turns": [1]}), script.tell("mail"), script.make("c")])
-            await saga.commit()
+            await commit_success(saga)
 
     await script.run(program)
     assert (list(world.things), list(world.makes)) == (["c", "mail"], ["a", "b", "tried", "c", "mail"])

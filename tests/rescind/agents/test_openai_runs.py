@@ -5,7 +5,7 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from agents import Agent, OpenAIProvider, Runner, function_tool
+from agents import Agent, OpenAIProvider, Runner, function_tool, handoff
 from temporalio import activity, workflow
 from temporalio.client import Client, WorkflowFailureError
 from temporalio.openai_agents import OpenAIAgentsPlugin
@@ -107,7 +107,29 @@ class Delegate:
                 *own,
             ]
             await Runner.run(Agent(name="manager", model="scripted", tools=tools), "go")
+            AgentOutcome(success=True, summary="").require_success()
             await saga.commit(final=True)
+
+
+@workflow.defn(sandboxed=False)
+class HandOff:
+    """Two agents that the first can reach have tools without an undo."""
+
+    @workflow.run
+    async def run(self, goal: str) -> None:
+        @function_tool
+        def wire() -> None: ...
+
+        last = Agent(
+            name="last", tools=[activity_as_tool(each, **OPTIONS) for each in (hold_cabin, free_cabin)]
+        )
+        first = Agent(name="first", tools=[hold_any])
+        first.handoffs = [Agent(name="second", tools=[wire], handoffs=[first, handoff(last)])]
+        async with Saga() as saga:
+            try:
+                await Runner.run(first, goal)
+            finally:
+                await saga.rollback()
 
 
 @pytest.fixture(scope="module")
@@ -127,7 +149,7 @@ def slow_imports():
         yield
 
 
-task_queue = define_task_queue(workflows=[Delegate])
+task_queue = define_task_queue(workflows=[Delegate, HandOff])
 
 ASK = calls(("ask", {"input": "go"}))
 
@@ -210,3 +232,21 @@ async def test_activity_as_tool_returns_a_refused_argument_to_the_model(
     ]
     await (await sagas.start(Delegate.run, False)).result()
     assert (list(world.things), "Invalid arguments" in model.heard(1)[0]) == (["eur"], True)
+
+
+async def test_activity_as_tool_runs_neither_a_misspelt_call_nor_an_unconfirmed_repeat(
+    model: Scripted, world: World, sagas: Sagas
+) -> None:
+    tip = "tip_porter", {"world": world.name, "currency": "eur"}
+    misspelt = "tip_porter", {"world": world.name, "currency": "usd", "amuont": 5}
+    model.answers = [calls(misspelt), calls(tip, tip, tip), calls(tip), DONE]
+    await (await sagas.start(Delegate.run, False)).result()
+    assert dict(world.makes) == {"eur": 2}
+
+
+async def test_undeclared_tools_behind_handoffs_are_named_before_the_first_request(
+    model: Scripted, sagas: Sagas
+) -> None:
+    failure = await sagas.failure(await sagas.start(HandOff.run, "go"))
+    assert (model.asked, failure.type) == ([], "AgentRefused")
+    assert "undo: free_cabin, wire." in failure.message

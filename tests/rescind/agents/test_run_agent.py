@@ -16,7 +16,7 @@ from tests.support.app import define_worker
 
 pytestmark = [pytest.mark.release, pytest.mark.usefixtures("worker")]
 
-FINISH = ("finish", {"summary": "all is there"})
+FINISH = ("finish", {"summary": "all is there", "success": True})
 
 
 def order(**more: Any) -> RunAgentInput:
@@ -99,4 +99,3 @@ async def test_malformed_or_rejected_finish_does_not_commit_and_agent_continues(
     await (await sagas.start(RunAgent.run, order(check="require_two_steps"))).result()
     assert (list(world.things), model.answers) == (["a", "b"], [])
     assert "b is missing" in model.heard(3)[0]
-    assert "check" not in order().model_dump()

@@ -49,6 +49,7 @@ class DelegateInTime:
             )
             with suppress(asyncio.CancelledError):
                 await self.task
+            AgentOutcome(success=True, summary="").require_success()
             await saga.commit(final=True)
 
     @workflow.signal

@@ -301,7 +301,7 @@ def test_steps_are_shown_with_their_rollbacks_and_the_escaped_summary(
         call_to_make("other"),
         call_to_make("refused"),
         calls(("undo_to", {"savepoint": "savepoint-1"})),
-        calls(("finish", {"summary": "One is there.\x1b[2K"})),
+        calls(("finish", {"summary": "One is there.\x1b[2K", "success": True})),
     ]
     done = run(program, model, "--steps", "--workflow-id", workflow_id)
     assert (done.code, "name=kept" in done.out) == (0, True), done

@@ -22,7 +22,7 @@ import embedded
 from embedded.scripted_model import scripted_model
 from rescind import RescindPlugin, Saga
 from rescind._core.contract._sensitive import MASK
-from rescind.agents import AgentCalls
+from rescind.agents import AgentCalls, AgentOutcome
 from rescind.ledger import Ledger, install
 from rescind.planner import PlanRequest, planner_worker
 from rescind.plans import ExecutePlan, ExecutePlanInput, Plan, ReplanOptions
@@ -52,6 +52,7 @@ class Agent:
             outputs = await calls.call_all(
                 (name, {"mode": mode, "iban": vault.IBAN}) for mode in ("ok", "rejected")
             )
+            AgentOutcome(success=True, summary="").require_success()
             await saga.commit()
         return outputs
 

@@ -19,7 +19,7 @@ from rescind.evidence import NothingHappened
 from rescind.mcp._catalogue_source import CatalogueSource
 from rescind.mcp._identity import HistoryOptions, identify_catalogue, identify_upstream
 from rescind.mcp._records import StartCommand, UpstreamFolder, list_upstream_ids
-from rescind.mcp._responses import ToolCall
+from rescind.mcp._responses import CallRejected, ToolCall
 from rescind.mcp._upstream import Upstream, UpstreamConfig
 from tests.rescind.encryption import vault
 from tests.rescind.mcp.proxies import notes_command
@@ -206,7 +206,7 @@ def test_history_of_a_catalogue() -> None:
     assert test.upstream_id != live.upstream_id
 
 
-async def test_catalogue_names_an_ignored_field_beside_the_result() -> None:
+async def test_catalogue_rejects_a_call_with_an_ignored_field() -> None:
     class Query(BaseModel):
         currency: str = "eur"
 
@@ -220,11 +220,16 @@ async def test_catalogue_names_an_ignored_field_beside_the_result() -> None:
     tool = Tool(name="shop.search", description="Search.", forward=search, read_only=True)
     source = CatalogueSource([tool], None, identify_catalogue({}, HistoryOptions()))
 
-    correct = await source.read(ToolCall({"name": tool.name, "arguments": {"query": {"currency": "usd"}}}, 0))
-    misspelt = await source.read(ToolCall({"name": tool.name, "arguments": {"query": {"curency": "usd"}}}, 0))
+    correct, misspelt = (
+        ToolCall({"name": tool.name, "arguments": {"query": {field: "usd"}}}, 0)
+        for field in ("currency", "curency")
+    )
 
-    assert "query.curency" in misspelt["content"].pop()["text"]
-    assert misspelt == correct
+    assert not (await source.read(correct)).get("isError")
+    with pytest.raises(CallRejected, match=r"query\.curency"):
+        await source.read(misspelt)
+    with pytest.raises(CallRejected, match=r"query\.curency"):
+        source.plan_write(misspelt)
 
 
 def test_sensitive_fields_of_a_catalogue_are_masked() -> None:

@@ -1,7 +1,5 @@
 """The built-in loop commits no half of a task, and gives up no finished step for a busy provider."""
 
-import pytest
-
 from embedded.scripted_model import Http, Words, calls
 from rescind.agents import RunAgent, RunAgentInput
 from rescind.planner import planner_activities
@@ -24,31 +22,20 @@ def finish(**more):
     return calls(("finish", {"summary": "That is all.", **more}))
 
 
-@pytest.mark.parametrize("failing", ["sold_out", ["invalid"]])
-async def test_finish_without_success_after_a_failed_call_is_asked_again(model, sagas, world, failing):
-    world.plan["make sold_out"] = ["refuse"]
-    model.answers = [
-        make(world, "a"),
-        make(world, failing),
-        Words("Hm."),
-        finish(),
-        finish(),
-        finish(),
-    ]
+async def test_finish_without_success_is_asked_again_and_then_rolls_back(model, sagas, world):
+    model.answers = [make(world, "a"), Words("Hm."), finish(), finish(), finish()]
     await sagas.failure(await sagas.start(RunAgent.run, GOAL))
     assert (world.things, model.answers) == ({}, [])
 
 
-@pytest.mark.parametrize("is_corrected", [True, False])
-async def test_finish_commits_after_a_correction_or_with_success(model, sagas, world, is_corrected):
-    good, bad = make(world, "a"), make(world, ["invalid"])
-    model.answers = [bad, good, finish()] if is_corrected else [good, bad, finish(success=True)]
+async def test_finish_commits_once_the_model_adds_its_success(model, sagas, world):
+    model.answers = [make(world, "a"), make(world, ["invalid"]), finish(), finish(success=True)]
     await (await sagas.start(RunAgent.run, GOAL)).result()
-    assert list(world.things) == ["a"]
+    assert (list(world.things), model.answers) == (["a"], [])
 
 
 async def test_only_a_request_after_a_step_gets_the_long_retries(model, sagas, world):
-    model.answers = [make(world, "a"), Http(429), finish()]
+    model.answers = [make(world, "a"), Http(429), finish(success=True)]
     await (handle := await sagas.start(RunAgent.run, GOAL)).result()
     scheduled = [
         event.activity_task_scheduled_event_attributes async for event in handle.fetch_history_events()
@@ -66,7 +53,7 @@ async def test_failed_read_reaches_the_model_and_stops_only_its_responses_irreve
     check, tell = (
         (f"toy-{name}", {"world": world.name, "name": "b"}) for name in ("find_named", "tell_world")
     )
-    model.answers = [make(world, "a"), calls(check, tell), make(world, "c"), finish()]
+    model.answers = [make(world, "a"), calls(check, tell), make(world, "c"), finish(success=True)]
     more = {"tools": [*GOAL.tools, FIND_NAMED.name, "toy.tell_world"], "pre_approved": ["toy.tell_world"]}
     await (await sagas.start(RunAgent.run, GOAL.model_copy(update=more))).result()
     assert (list(world.things), "nobody may look" in model.heard(2)[0]) == (["a", "c"], True)

@@ -4,7 +4,7 @@ import pytest
 from temporalio import workflow
 
 from rescind import Risk, Saga
-from rescind.agents import AgentCalls, Limits
+from rescind.agents import AgentCalls, AgentOutcome, Limits
 from rescind.mcp._workflows import ChangeInput, ChangeWorkflow
 from rescind.plans import ExecutePlan, ExecutePlanInput, Plan
 from tests.rescind.approvals.conftest import People
@@ -26,6 +26,7 @@ class RunOneResponse:
             await model.call_all(("toy-make_thing", each) for each in params["calls"])
             if "own" in params:
                 await saga.step(TOOL, MakeThing(**params["own"]))
+            AgentOutcome(success=True, summary="").require_success()
             await saga.commit()
 
 

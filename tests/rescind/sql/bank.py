@@ -224,7 +224,9 @@ class AgentDebits:
     async def run(self, plan: Plan) -> list[str]:
         async with Saga() as saga:
             calls = AgentCalls(saga, [STEPS["async"].tool])
-            call = calls.functions[0].name, {"name": plan.name, "cents": plan.cents}
-            outputs = [await calls.call_or_error_text(*call) for _ in range(2)]
+            outputs = [
+                await calls.call_or_error_text(calls.functions[0].name, {"name": plan.name, "cents": cents})
+                for cents in (plan.cents, plan.cents + 1)
+            ]
             await saga.rollback()
         return outputs

@@ -19,7 +19,7 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 from activities import catalogue
 from rescind import Saga, SagaReport, undoable, undoable_remote
 from rescind._core.worker._undo_calls import UndoCalls
-from rescind.agents import AgentCalls
+from rescind.agents import AgentCalls, AgentOutcome
 from rescind.cli._app import app
 from rescind.evidence import Refused
 from rescind.plans import ExecutePlan, ExecutePlanInput, Plan
@@ -123,6 +123,7 @@ class Pay:
                 await workflow.execute_activity(
                     KINDS[kind], order, schedule_to_close_timeout=timedelta(seconds=60), **queue
                 )
+            AgentOutcome(success=True, summary="").require_success()
             await saga.commit()
 
 

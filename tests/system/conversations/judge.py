@@ -13,6 +13,7 @@ Check = Callable[[Evidence], Iterator[str]]
 
 _UNRESOLVED = ("in_doubt", "stuck")
 _QUEUED = ("Queued", "Already queued")
+_REPEATED = "has already made the same call"
 
 
 def get_reference(report: SagaReport, step: str) -> str:
@@ -238,7 +239,9 @@ def sound_work_is_done(evidence: Evidence) -> Iterator[str]:
         if not _has_committed(turn):
             yield f"the saga did not commit: {turn.report.error}"
         for response in turn.responses:
-            expected = REVERSIBLE if _list_failed_calls(turn, response) else REVERSIBLE + IRREVERSIBLE
+            has_refused_repeat = any(_REPEATED in output for output in response.outputs)
+            has_failure = has_refused_repeat or _list_failed_calls(turn, response)
+            expected = REVERSIBLE if has_failure else REVERSIBLE + IRREVERSIBLE
             made = {each.item for each in (*turn.writes, *_list_queued(response))}
             yield from (
                 f"{call} was not run"

@@ -3,6 +3,7 @@
 from temporalio.client import Client
 from temporalio.common import RetryPolicy
 
+from tests.compat.patches import scenario_model_writes as writes
 from tests.compat.patches import scenario_workflow_retry as retry
 from tests.compat.patches.before.stage import Handle, Scenario, wait_for_end
 
@@ -15,7 +16,9 @@ async def get_retry(client: Client, handle: Handle) -> Handle:
 SCENARIOS = {
     "rescind-checks-earlier-attempts": Scenario(
         retry.BillMonth, get_retry, start={"retry_policy": RetryPolicy(maximum_attempts=2)}
-    )
+    ),
+    "rescind-checks-model-writes": Scenario(writes.RepeatCoffee),
+    "rescind-holds-messages": Scenario(writes.PostCardFirst),
 }
-TOOLS = []
+TOOLS = [*writes.TOOLS]
 ACTIVITIES = [retry.bill_month]

@@ -157,7 +157,7 @@ async def _run_plan_and_agent(client: Client) -> None:
             calls(("savepoint", {})),
             calls(("gallery-paint", {"wall": "agent paint", "colour": "red"})),
             calls(("undo_to", {"savepoint": "savepoint-1"})),
-            calls(("finish", {"summary": "done"})),
+            calls(("finish", {"summary": "done", "success": True})),
         ]
         request = PlanRequest(goal="paint", model=_MODEL, tools=[PAINT.name])
         proposal = await propose(client, request, [PAINT], workflow_id="proposal")

@@ -14,7 +14,7 @@ from temporalio.worker import Worker
 
 from rescind import NON_RETRYABLE, Risk, Saga, StepFailed, undoable, undoable_remote
 from rescind._core.ledger._errors import LedgerUnavailable
-from rescind.agents import AgentCalls, ChatTurn, undoable_tool
+from rescind.agents import AgentCalls, AgentOutcome, ChatTurn, undoable_tool
 from rescind.ledger import Ledger
 from tests.rescind.adapters.steps.accounts import get_account, run_child
 from tests.rescind.adapters.steps.app import SECOND, App, Body, call, get_outcome, pause
@@ -141,6 +141,7 @@ class Shop:
             }
             async with ChatTurn(number, approved=self.approved) as saga:
                 told = await AgentCalls(saga, self.tools).call_or_error_text(*calls[turns[number - 1]])
+                AgentOutcome(success=True, summary="").require_success()
                 await saga.commit()
             if number < len(turns):
                 workflow.continue_as_new(memo={"turn": number + 1})

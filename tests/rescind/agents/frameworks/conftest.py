@@ -39,7 +39,6 @@ class Agent:
         plugins: Creates the framework's Temporal plugins.
         too_many: What the framework says of a model that never ends.
         activities: The activities that query the model, unless a plugin adds them.
-        names_sub_agents: Whether a sub-agent is an ordinary tool, which the report lists.
         rendered: How the framework shows the model the result `{"id": "new"}`.
     """
 
@@ -47,7 +46,6 @@ class Agent:
     plugins: Callable[[], list[Any]]
     too_many: str
     activities: tuple[Any, ...] = ()
-    names_sub_agents: bool = False
     rendered: str = '{"id":"new"}'
 
     @property
@@ -73,7 +71,6 @@ AGENTS = {
         functools.cache(lambda: [LangGraphPlugin(graphs=new_graphs())]),
         "Recursion limit of 6 reached",
         (ask_model,),
-        names_sub_agents=True,
         rendered='{"id": "new"}',
     ),
 }

@@ -96,7 +96,10 @@ async def test_an_apology_in_text(agent: Agent, model: Scripted, world: World, s
 async def test_undoable_only(agent: Agent, model: Scripted, world: World, sagas: Sagas) -> None:
     """A model request is a read."""
     model.answers = [calls(make(world, "a")), DONE]
-    assert await (await sagas.start(agent.run, Goal(undoable_only=True))).result() == "done"
+    assert (
+        await (await sagas.start(agent.run, Goal(undoable_only=True, read_only_calls=["add_note"]))).result()
+        == "done"
+    )
     assert list(world.things) == ["a"]
 
 
@@ -157,15 +160,13 @@ async def test_an_unwrapped_tool(agent: Agent, model: Scripted, world: World, sa
 
 
 @run_on(*THIRD_PARTY)
-@pytest.mark.parametrize("reads", [[], ["add_note"]])
-async def test_an_unwrapped_tool_with_undoable_only(
-    reads: list[str], agent: Agent, model: Scripted, world: World, sagas: Sagas
+async def test_an_unwrapped_read_with_undoable_only(
+    agent: Agent, model: Scripted, world: World, sagas: Sagas
 ) -> None:
-    """It runs only if it is declared as a read."""
     model.answers = [calls(make(world, "a")), calls(note(world)), GIVE_UP]
-    report = await sagas.report(await sagas.start(agent.run, Goal(undoable_only=True, read_only_calls=reads)))
-    assert (world.things, report.beside, world.log.count("note hello")) == ({}, [], len(reads))
-    assert ("undoable_only" in report.error) is not bool(reads)
+    goal = Goal(undoable_only=True, read_only_calls=["add_note"])
+    report = await sagas.report(await sagas.start(agent.run, goal))
+    assert (world.things, report.beside, world.log.count("note hello")) == ({}, [], 1)
 
 
 @run_on(*THIRD_PARTY)
@@ -193,7 +194,7 @@ async def test_a_sub_agent_fails(
     report = await sagas.report(await sagas.start(agent.run, goal))
     assert list(world.things) == (["lost"] if ending == "loses a response" else [])
     assert (world.was_made("b"), world.was_made("z"), model.answers) == (True, False, [DONE])
-    assert "helper" not in report.beside or agent.names_sub_agents
+    assert "helper" not in report.beside
 
 
 @run_on(*THIRD_PARTY)

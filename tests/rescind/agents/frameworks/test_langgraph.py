@@ -113,7 +113,11 @@ async def test_model_requests_in_nested_graph_are_recognized(
 ) -> None:
     """Its model requests are recognized."""
     model.answers = [calls(make(world, "a")), Http(400)]
-    await sagas.report(await sagas.start(MakeByGraph.run, Goal(graph="outer", undoable_only=True)))
+    await sagas.report(
+        await sagas.start(
+            MakeByGraph.run, Goal(graph="outer", undoable_only=True, read_only_calls=["add_note"])
+        )
+    )
     assert (get_undone_things(world), len(model.asked)) == (["a"], 2)
 
 

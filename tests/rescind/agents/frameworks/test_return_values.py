@@ -72,14 +72,10 @@ EXPECTED = {
 }
 
 
-async def hand_back(
-    values: list[Any], agent: Agent, model: Scripted, world: World, sagas: Sagas, **more: Any
-) -> str:
+async def hand_back(values: list[Any], agent: Agent, model: Scripted, world: World, sagas: Sagas) -> str:
     """Let the tool return each value, check that every call is undone, and return the model's last request."""
     world.plan |= {f"return {number}": [value] for number, value in enumerate(values)}
-    made = (
-        ("hand_back", {"world": world.name, "name": str(number), **more}) for number in range(len(values))
-    )
+    made = (("hand_back", {"world": world.name, "name": str(number)}) for number in range(len(values)))
     model.answers = [calls(*made), GIVE_UP]
     report = await sagas.report(await sagas.start(agent.run, Goal()))
     assert ([step.state for step in report.steps], world.things) == (["undone"] * len(values), {})
@@ -94,16 +90,6 @@ async def test_model_sees_what_its_framework_makes_of_a_value(
     values, expected = zip(*next(EXPECTED[name] for name in AGENTS if AGENTS[name] is agent), strict=True)
     request = await hand_back([*values, *ODD_VALUES], agent, model, world, sagas)
     assert model.heard(1)[: len(values)] == list(expected)
-    assert PRIVATE not in request
-
-
-@run_on(*AGENTS)
-async def test_model_is_told_of_an_ignored_field_beside_any_value(agent, model, world, sagas) -> None:
-    values = [value for value, _ in next(EXPECTED[name] for name in AGENTS if AGENTS[name] is agent)]
-    if agent is AGENTS["pydantic-ai"]:
-        values += [BinaryContent(PNG, media_type="image/png"), ToolReturn("saved", content="a remark")]
-    request = await hand_back(values, agent, model, world, sagas, finish={"color": "red"})
-    assert json.dumps(model.asked[1]["messages"]).count("finish.color") == len(values)
     assert PRIVATE not in request
 
 

@@ -157,6 +157,7 @@ class Actions:
         async with Saga(key="own", approved=[toy.TELL_WORLD]) as saga:
             inner = Actions(saga, self.world, self.runner)
             await asyncio.gather(inner.book("sold_out"), inner.tell(name), return_exceptions=True)
+            AgentOutcome(success=True, summary="").require_success()
             await saga.commit()
 
 
@@ -171,13 +172,14 @@ class ActInTasks(PydanticAIWorkflow):
         async def hook(name: str) -> None:
             await asyncio.gather(actions.tell(name))
 
-        async with Saga(approved=[toy.TELL_WORLD], read_only_calls=["act"]) as saga:
+        async with Saga(approved=[toy.TELL_WORLD], read_only_calls=["act"], undoable_only=False) as saga:
             actions = Actions(saga, world, RUNNERS[framework])
             if has_doubt:
                 with suppress(TemporalError):
                     await saga.step(toy.MAKE_BLIND, toy.MakeThing(world=world, name="lost"))
             await actions.runner(saga, actions.act, hook if has_doubt else actions.ignore)
             await asyncio.gather(*actions.tasks)
+            AgentOutcome(success=True, summary="").require_success()
             await saga.commit()
 
 

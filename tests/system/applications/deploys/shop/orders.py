@@ -9,7 +9,7 @@ from temporalio.exceptions import ActivityError, ApplicationError
 
 with workflow.unsafe.imports_passed_through():
     from rescind import Saga
-    from rescind.agents import AgentCalls, Limits
+    from rescind.agents import AgentCalls, AgentOutcome, Limits
     from tests.system.applications.deploys.bank import notify
 
     from .steps import CHARGE, PAYOUT, call, charge, payout
@@ -142,4 +142,5 @@ class Order:
                 arguments = {"order": self.id, "amount": amount, "details": {"text": ""}}
                 await calls.call_or_error_text(CHARGE.name.replace(".", "-"), arguments)
             await self.sleep()
+            AgentOutcome(success=True, summary="").require_success()
             await self.commit()
