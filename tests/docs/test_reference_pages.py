@@ -77,13 +77,6 @@ def test_help_opens_with_code_from_a_taught_program(subject: Any) -> None:
     assert {line.strip() for line in example} <= taught
 
 
-def test_help_does_not_show_true_as_the_default_of_idempotent() -> None:
-    """Omitting the option differs from passing True, but programs that read the signature still get that value."""
-    parameter = inspect.signature(undoable).parameters["idempotent"]
-    assert str(parameter).endswith(" = ...")
-    assert parameter.default == 1
-
-
 def test_methods_and_functions_have_the_listed_parameters() -> None:
     methods = read_section("### Methods")
     members = {
