@@ -11,9 +11,9 @@ from typing import Any
 from pydantic import JsonValue
 from temporalio import activity
 
+from rescind._core.contract._redaction import redact_secrets
 from rescind.agents._payloads import REDACT_ACTIVITY, RedactToolOutputInput
 from rescind.plans._payloads import truncate_error, truncate_result
-from rescind.plans._redaction import redact_secrets
 
 
 def create_activities(_runtime: object) -> list[Callable[..., Any]]:

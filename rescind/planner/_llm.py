@@ -28,12 +28,12 @@ from pydantic_ai.models import DEFAULT_HTTP_TIMEOUT, Model, infer_model
 from temporalio.exceptions import ApplicationError, ApplicationErrorCategory
 
 from rescind._core.contract._errors import RescindError, truncate_text
+from rescind._core.contract._redaction import redact_secrets_in_text
 from rescind._core.protocol._payloads import is_permanent_status
 from rescind.parsing import Unreadable
 from rescind.parsing._document import parse_document
 from rescind.planner._constants import MODEL_FAILED, MODEL_NOT_READY
 from rescind.plans._model_retries import MAX_DELAY, ProviderBusyError
-from rescind.plans._redaction import redact_secrets_in_text
 
 _MAX_ERROR_CHARS = 300
 _MAX_PROSE_CHARS = 2_000

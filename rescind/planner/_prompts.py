@@ -9,13 +9,13 @@ from typing import Any
 from pydantic import JsonValue
 from pydantic_core import to_json
 
+from rescind._core.contract._redaction import redact_secrets
 from rescind._core.contract._sensitive import mask_fields
 from rescind._core.contract._tool import AnyTool
 from rescind.parsing._aliases import find_aliases
 from rescind.plans import CatalogueEntry, Step, entries
 from rescind.plans._model_schemas import summarize_request, summarize_result
 from rescind.plans._payloads import PlanProgress, Question
-from rescind.plans._redaction import redact_secrets
 
 _VALUE_RULES = """\
 You may derive names for new things, the wording of messages, and dates from `today`. Never invent an amount, a \

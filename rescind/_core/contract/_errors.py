@@ -27,6 +27,7 @@ from temporalio.exceptions import (
     TemporalError,
 )
 
+from rescind._core.contract._redaction import mask_quoted_passwords, redact_message
 from rescind._core.contract._sensitive import mask_text
 from rescind._core.contract._sentences import TRUNCATED_MESSAGE
 from rescind.evidence._exception_utils import error_message, iter_causes
@@ -163,9 +164,14 @@ def _is_wrapper_error(error: BaseException) -> bool:
     return isinstance(error, TemporalError)
 
 
+def mask_message(message: str) -> str:
+    """Mask the sensitive values that the current activity has seen, and the worker's own secrets."""
+    return redact_message(mask_text(message))
+
+
 def mask_and_escape(message: str) -> str:
     """Mask a message, and escape lone surrogates so that it can be serialized."""
-    return mask_text(message).encode(errors="backslashreplace").decode()
+    return mask_message(message).encode(errors="backslashreplace").decode()
 
 
 def are_messages_too_large(errors: Iterable[BaseException]) -> bool:
@@ -176,7 +182,7 @@ def are_messages_too_large(errors: Iterable[BaseException]) -> bool:
 
 def truncate_and_escape(message: str) -> str:
     """Mask and truncate a message, and escape lone surrogates so that it can be serialized and stored."""
-    message = mask_text(message)
+    message = mask_quoted_passwords(mask_message(message))
     excess = len(message) - _MAX_MESSAGE_CHARS
     if excess > _MAX_TRUNCATION_NOTE_CHARS:
         message = TRUNCATED_MESSAGE.format(start=message[:_MAX_MESSAGE_CHARS], count=excess)
@@ -202,7 +208,19 @@ def error_if_serializable(error: BaseException) -> BaseException | None:
         mask_and_escape(error_message(cause)) == error_message(cause) and _has_serializable_details(cause)
         for cause in chain
     )
-    return error if serializable else None
+    return error if serializable and not _has_secret_in_context(chain[-1]) else None
+
+
+def _has_secret_in_context(error: BaseException) -> bool:
+    """Temporal continues a chain of causes with the exception that was being handled, unless that is suppressed."""
+    for _ in range(_MAX_CAUSE_DEPTH):
+        linked = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
+        if linked is None:
+            break
+        if redact_message(error_message(linked)) != error_message(linked):
+            return True
+        error = linked
+    return False
 
 
 def _has_serializable_details(error: BaseException) -> bool:

@@ -6,6 +6,7 @@ from typing import Protocol, cast
 from pydantic import JsonValue
 
 from rescind._core.contract._models import FrozenModel
+from rescind._core.contract._redaction import redact_message
 from rescind._core.contract._sensitive import find_secrets, mask_text
 from rescind._core.contract._sentences import ADVICE_PREFIX
 from rescind._core.protocol._formatting import (
@@ -70,10 +71,13 @@ def describe_remains(effect: StoredEffect, error: str | None, sensitive: Collect
     names = {*read_sensitive_names(effect.origin), *sensitive}
     # The request, the result and the error may each quote a sensitive value of another.
     secrets = set(find_secrets([effect.request, effect.result], names))
+    # After a restore, a step has no version until a worker has recorded which fields of its result are sensitive.
+    result = format_result(effect.result, names, secrets) if effect.version else None
     return Remains(
-        call=summarize_stored_step(effect.tool, effect.request, effect.origin, names, secrets),
-        # After a restore, a step has no version until a worker has recorded which fields of its result are sensitive.
-        result=format_result(effect.result, names, secrets) if effect.version else None,
+        call=redact_message(
+            summarize_stored_step(effect.tool, effect.request, effect.origin, names, secrets)
+        ),
+        result=result and redact_message(result),
         compensation=get_compensation_name(effect.origin) if effect.undo_try else None,
-        error=error and mask_text(error, secrets),
+        error=error and redact_message(mask_text(error, secrets)),
     )

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from datetime import timedelta
 
 from temporalio import activity
-from temporalio.exceptions import ApplicationError, ApplicationErrorCategory
+from temporalio.exceptions import ApplicationError, ApplicationErrorCategory, FailureError
 
 from rescind._core._timings import TIMINGS
 from rescind._core.contract._errors import (
@@ -107,6 +107,8 @@ def sanitize_error_messages() -> Generator[None]:
             args = tuple(sanitize(arg) if isinstance(arg, str) else arg for arg in current.args)
             if any(old is not new and old != new for old, new in zip(current.args, args, strict=True)):
                 current.args = args
+                if isinstance(current, FailureError):  # Temporal sends its `message`, which has no setter
+                    FailureError.__init__(current, sanitize(current.message), exc_args=args)
         raise
 
 

@@ -24,7 +24,9 @@ from temporalio.worker import (
 
 from rescind._core.adapters._activity_context import InfoOverrideInterceptor, override_info
 from rescind._core.approvals._payloads import RecordDecisionInput, RequestApprovalInput
-from rescind._core.contract._sensitive import activity_secrets, mask_text
+from rescind._core.contract._errors import mask_message
+from rescind._core.contract._redaction import is_rescind_activity
+from rescind._core.contract._sensitive import activity_secrets
 from rescind._core.contract._tracebacks import drop_engine_frames
 from rescind._core.ledger._turnstile import Ticket, current_ticket
 from rescind._core.protocol._locks import LockRequest, OnceInput
@@ -68,6 +70,9 @@ _STEP_INPUTS = (ForwardInput, UndoInput, SettleInput)
 
 _MAX_INVALID_REQUEST_ATTEMPTS = 3
 """Client libraries reject a request with a plain `ValueError`, but so may code that wants another response."""
+
+_STANDARD_RECORD_FIELDS = frozenset(vars(logging.makeLogRecord({}))) - {"exc_text"}
+"""These are not masked one by one, because a logger's name may contain a weak password such as `temporal`."""
 
 _PERMANENT_BEDROCK_ERRORS = ("AccessDeniedException", "ResourceNotFoundException", "ValidationException")
 """Bedrock is the default provider of Strands. AWS can throttle with HTTP 400, so the status does not decide."""
@@ -115,6 +120,7 @@ class _OuterInbound(WrapperInterceptor):
             raise await build_direct_call_error()
         current_ticket.set(Ticket())
         is_ours = isinstance(params, StepRef) or activity.info().activity_type.startswith("rescind.")
+        is_rescind_activity.set(is_ours)  # never reset: the SDK logs a failure later, in the same task
         with (
             correct_backoff() if isinstance(params, (ForwardInput, *_ADMITTED_INPUTS)) else nullcontext(),
             log_temporal_outage() if is_ours else nullcontext(),
@@ -286,7 +292,7 @@ def _is_permanent_provider_error(error: BaseException) -> bool:
 
 
 def filter_activity_logs() -> None:
-    """Keep each activity's sensitive values, and the retries during an outage, out of the logs that it writes to."""
+    """Keep secrets, sensitive values and the retries during an outage out of the logs that a step writes to."""
     OUTAGE_LOGGER.addFilter(_mask_log_record)
     for logger in (activity.logger.base_logger, logging.getLogger("stamina")):
         logger.addFilter(lower_outage_record)  # first, because masking can turn an exception into text
@@ -294,19 +300,24 @@ def filter_activity_logs() -> None:
 
 
 def _mask_log_record(record: logging.LogRecord) -> bool:
-    """Mask the current activity's sensitive values in a record, in place. As a filter, it drops no record."""
-    if not activity_secrets.get():
+    """Mask a step's record in place. One without secrets stays as it is, and as a filter, this drops no record."""
+    if not (is_rescind_activity.get() or activity_secrets.get()):
         return True
     try:
-        record.msg = record.getMessage()
+        message = record.getMessage()
     except (TypeError, ValueError, KeyError):  # a malformed logging call must not fail the tool
-        record.msg = f"{record.msg} {record.args}"
-    record.args = ()
+        message = record.msg = f"{record.msg} {record.args}"
+        record.args = ()
+    if (masked := mask_message(message)) != message:
+        record.msg = masked
+        record.args = ()
     if record.exc_info and (error := record.exc_info[1]):
         trace = "".join(traceback.format_exception(error))
-        if mask_text(trace) != trace:
+        if mask_message(trace) != trace:
             record.exc_info = None
             record.exc_text = trace
     fields = vars(record)
-    fields.update({name: mask_text(value) for name, value in fields.items() if isinstance(value, str)})
+    for name in fields.keys() - _STANDARD_RECORD_FIELDS:
+        if isinstance(fields[name], str):
+            fields[name] = mask_message(fields[name])
     return True

@@ -6,8 +6,8 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from pydantic import JsonValue
 
+from rescind._core.contract._redaction import has_redaction_marker, mask_quoted_passwords, redact_secrets
 from rescind.evidence._url_passwords import mask_url_password
-from rescind.plans._redaction import has_redaction_marker, redact_secrets
 
 
 def test_secrets_in_data(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -87,3 +87,18 @@ def test_digits_that_are_no_port_are_part_of_the_password(monkeypatch: pytest.Mo
     monkeypatch.setenv("APP_DSN", dsn := "postgresql://app:20240915/Spring@db/shop")
     message = 'invalid port number: "20240915"'
     assert "20240915" not in f"{redact_secrets(message)} {mask_url_password(message, dsn)}"
+
+
+@pytest.mark.parametrize(
+    ("message", "masked"),
+    [
+        ("for url 'https://shop:pw@billing/refunds'", "for url 'https://shop:•••@billing/refunds'"),
+        ("redis://:p@ss@cache:6379 is down", "redis://:•••@cache:6379 is down"),
+        ("postgresql://db/shop?password=pw&user=app", "postgresql://db/shop?password=•••&user=app"),
+        ("https://shop:[BILLING_URL]@billing", None),
+        ("https://billing:8443/users/ada@example.com", None),
+        ('["https://billing:8443","ada@example.com"]', None),
+    ],
+)
+def test_password_of_any_url_is_masked(message: str, masked: str | None) -> None:
+    assert mask_quoted_passwords(message) == (masked or message)

@@ -1,14 +1,17 @@
-"""Redacts secrets found in this process's environment from outgoing data."""
+"""Redacts this process's own secrets from data for a model, and from the messages of steps."""
 
 from __future__ import annotations
 
+import functools
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from contextvars import ContextVar
 from urllib.parse import unquote
 
 from pydantic import JsonValue
 
+from rescind._core.contract._sensitive import MASK, find_secrets
 from rescind.evidence._url_passwords import find_url_passwords
 
 _SECRET_NAME_SUFFIXES = ("KEY", "TOKEN", "SECRET", "PASSWORD")
@@ -19,6 +22,14 @@ _ENCRYPTION_KEY = re.compile(r":([^\s,=]+)")
 _MIN_SECRET_CHARS = 8
 """Shorter values would also match ordinary text."""
 
+# A password that is already a variable's name in brackets is left as it is.
+_QUOTED_URL_PASSWORD = re.compile(
+    r"""(://[^\s/?#:"\[]*:)(?!\[[\w.-]+\]@)[^\s/?#"]+(?=@)|([?&](?:ssl)?password=)(?!\[[\w.-]+\])[^\s&#'"]+"""
+)
+
+is_rescind_activity: ContextVar[bool] = ContextVar("rescind_is_rescind_activity", default=False)
+"""True while a step or another activity of Rescind runs. The application's other activities are not redacted."""
+
 
 def redact_secrets(data: JsonValue) -> JsonValue:
     """Replace each secret with the name of the environment variable that holds it, in upper case.
@@ -27,13 +38,25 @@ def redact_secrets(data: JsonValue) -> JsonValue:
     `RESCIND_KEYS`, and passwords in URLs and DSNs (`postgresql://user:password@host`, `password=...`). Values shorter
     than 8 characters are ignored.
     """
-    # The longest goes first, because it may contain a shorter one.
-    return _replace_secrets(data, sorted(_find_environment_secrets(), key=lambda secret: -len(secret[1])))
+    return _replace_secrets(data, _list_secrets(tuple(os.environ.items())))
 
 
 def redact_secrets_in_text(text: str) -> str:
     """Redact secrets from a string."""
     return str(redact_secrets(text))
+
+
+def redact_message(text: str) -> str:
+    """Redact secrets and the password of any URL, if one of Rescind's activities is running.
+
+    Use it only for messages. A request or a result must keep its values, because the compensation needs them.
+    """
+    return mask_quoted_passwords(redact_secrets_in_text(text)) if is_rescind_activity.get() else text
+
+
+def mask_quoted_passwords(text: str) -> str:
+    """Mask the password of each URL in a message. This reads no environment, so workflow code may call it."""
+    return _QUOTED_URL_PASSWORD.sub(rf"\1\2{MASK}", text)
 
 
 def has_redaction_marker(text: str) -> bool:
@@ -42,9 +65,18 @@ def has_redaction_marker(text: str) -> bool:
     return re.search(r"\[[\w.-]*[A-Z_][\w.]*\]|:\[[\w.-]+\]@", text) is not None
 
 
-def _find_environment_secrets() -> Iterator[tuple[str, str]]:
-    for name, value in os.environ.items():
-        yield from ((name, item) for item in _find_secrets(name, value) if len(item) >= _MIN_SECRET_CHARS)
+@functools.lru_cache(maxsize=1)
+def _list_secrets(environment: tuple[tuple[str, str], ...]) -> Sequence[tuple[str, str]]:
+    """Return each secret after its variable's name. The longest comes first, because it may contain a shorter one."""
+    secrets = dict.fromkeys((name, form) for name, value in environment for form in _iter_forms(name, value))
+    return sorted(secrets, key=lambda secret: -len(secret[1]))
+
+
+def _iter_forms(name: str, value: str) -> Iterator[str]:
+    """Yield a variable's secrets as a message may quote them: verbatim, escaped or URL-encoded."""
+    for secret in _find_secrets(name, value):
+        if len(secret) >= _MIN_SECRET_CHARS:
+            yield from find_secrets(secret, (), is_sensitive=True)
 
 
 def _find_secrets(name: str, value: str) -> list[str]:
@@ -63,7 +95,7 @@ def _find_secrets(name: str, value: str) -> list[str]:
     return list(dict.fromkeys([*in_urls, *in_keywords, *map(unquote, in_urls), *unescaped]))
 
 
-def _replace_secrets(data: JsonValue, secrets: list[tuple[str, str]]) -> JsonValue:
+def _replace_secrets(data: JsonValue, secrets: Sequence[tuple[str, str]]) -> JsonValue:
     if isinstance(data, str):
         for name, value in secrets:
             data = data.replace(value, f"[{name.upper()}]")
