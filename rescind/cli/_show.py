@@ -39,6 +39,7 @@ from rescind._operator._saga_result import FinishedSaga, try_fetch_waits
 from rescind._operator._unresolved import get_step_name
 from rescind.cli._approvals import format_pending_approval
 from rescind.cli._journal_format import format_journal_json, render_journal
+from rescind.cli._masking import mask_report
 from rescind.cli._options import HelpPanel, JsonOption, SagaArgument
 from rescind.cli._start import format_watch_command
 from rescind.cli._tables import format_attempts_by_step, render_report
@@ -85,7 +86,11 @@ def add_show_commands(
 
     @app.command(rich_help_panel=HelpPanel.INSPECT)
     def events(saga: SagaArgument, *, as_json: JsonOption = False) -> None:
-        """Show a saga's journal: every recorded state change."""
+        """Show a saga's journal: every recorded state change.
+
+        Sensitive fields are masked, and so are the old values that steps have saved
+        for their undo. `rescind ledger export` has both.
+        """
 
         async def load() -> SagaView:
             async with open_ledger(ledger()) as opened:
@@ -239,7 +244,8 @@ def _format_wait_list(waits: Sequence[Wait]) -> str:
 def _to_json(details: _SagaDetails) -> dict[str, Any]:
     stall = details.stall
     waits = details.waits
-    return build_report_from_ledger(details.view).model_dump(mode="json") | {
+    report = build_report_from_ledger(details.view).model_dump(mode="json")
+    return mask_report(report, details.view) | {
         "waits": None if waits is None else [wait.model_dump(mode="json") for wait in waits],
         "stall": stall
         and {
@@ -296,9 +302,10 @@ def _format_other_sagas(others: list[LabeledSaga], command: str) -> str:
 async def _watch_saga(
     connect: ServerConnector, dsn: str | None, saga: str, command: str, *, as_json: bool
 ) -> ExitCode:
-    def print_json(finished: FinishedSaga) -> None:
+    async def print_json(report: SagaReport) -> None:
         if as_json:
-            typer.echo(finished.report.model_dump_json(indent=2))
+            masked = mask_report(report.model_dump(mode="json"), await _try_read_saga(server, report.saga))
+            typer.echo(json.dumps(masked, indent=2, ensure_ascii=False))
 
     server = await connect()
     console = Console(stderr=as_json)
@@ -315,7 +322,11 @@ async def _watch_saga(
         raise Stopped(message, ExitCode.UNREACHABLE) from None
     if handle:
         watch_command = format_watch_command(command, saga)
-        return await follow_saga(server, handle, console, watch_command, command=command, on_end=print_json)
+        ended: list[FinishedSaga] = []
+        code = await follow_saga(server, handle, console, watch_command, command=command, on_end=ended.append)
+        if ended:
+            await print_json(ended[0].report)
+        return code
     if report is None:
         message = f"There is no workflow {saga!r} at {server.where}. Nothing was started."
         with suppress(Stopped):
@@ -327,8 +338,17 @@ async def _watch_saga(
             )
         raise Stopped(message, ExitCode.BAD_INPUT)
     console.print(render_report(report), crop=False)
-    print_json(finished := FinishedSaga.from_report(report))
-    return finished.code
+    await print_json(report)
+    return FinishedSaga.from_report(report).code
+
+
+async def _try_read_saga(server: Server, saga: str) -> SagaView | None:
+    """Return None if the ledger lacks the saga or cannot be read: `watch` also works without it."""
+    with suppress(Stopped):
+        async with open_ledger(server.ledger) as ledger:
+            own = await find_saga(ledger, saga, await _try_fetch_namespace_id(server))
+            return own or await find_saga(ledger, saga, None)
+    return None
 
 
 async def _follow_open_block(server: Server, name: str, console: Console, command: str) -> SagaReport | None:

@@ -172,6 +172,7 @@ async def test_saga_that_needs_an_approver_and_an_operator(
         "release",
     }
     assert set(re.findall(r"PLANTED-(\w+)", journal)) == kinds
+    assert re.findall(".{0,200}HIDDEN.{0,20}", journal) == []
     for dump in site.dump_databases():
         assert b"saga-1" in dump
         assert re.findall(rb"PLANTED-\w+|HIDDEN-\w+|" + digest.encode(), dump) == []
