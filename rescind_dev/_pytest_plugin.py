@@ -33,7 +33,7 @@ def rescind_test_ledger(pytestconfig: pytest.Config) -> Iterator[str]:
         pytest.MonkeyPatch.context() as patch,
     ):
         patch.delenv("RESCIND_ALERT_URLS", raising=False)
-        import_module("rescind.ledger").install(dsn)
+        import_module("rescind.ledger").install(dsn, standbys="never-promoted")
         # Parallel test processes that share a ledger cannot tell whose sagas it holds.
         is_shared = bool(os.environ.get(LEDGER_VARIABLE)) and hasattr(pytestconfig, "workerinput")
         forget_stopped_servers = import_module("rescind.testing._stopped_servers").forget_stopped_servers
@@ -106,6 +106,7 @@ def _get_or_start_server(
     with ExitStack() as stack:
         with _suspend_pytest_capture(config):  # shows the progress of a first download
             address = os.environ.get(variable) or stack.enter_context(temporary_server)
+        stack.enter_context(import_module("rescind._core.ledger._development").assume_development())
         yield address
 
 

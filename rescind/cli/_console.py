@@ -33,11 +33,14 @@ def add_console_command(
             bool,
             typer.Option(
                 "--published-on-loopback",
-                help="Allow any --host without a login, in a container whose port is published only on loopback.",
+                help="Allow any --host without a login or token, in a container that is published only on loopback.",
             ),
         ] = False,
     ) -> None:
         """Serve the web console for approvals, unresolved steps and undo.
+
+        Without a login, open the link that this command prints. Outside
+        development it includes a token, which your browser then remembers.
 
         To require a login, set RESCIND_OPERATORS to an operator policy that
         configures a login provider. The browser then returns to that provider for
@@ -52,7 +55,7 @@ def add_console_command(
         console shows the whole ledger, but sends decisions only to its own
         namespace. It does not show sagas on the private servers of `rescind mcp`.
 
-        The console stores nothing, so you can run several replicas with the same
+        The console stores no sessions, so you can run several replicas with the same
         RESCIND_CONSOLE_SESSION_KEY. Their health check, /health, needs no login.
 
         A saga's page shows times in UTC, and masks sensitive fields. If a problem
@@ -76,7 +79,7 @@ def add_console_command(
         config = ConsoleConfig.load(
             host, port, is_published_on_loopback=published_on_loopback, command=command
         )
-        asyncio.run(serve(config, connect, dsn, host, port))
+        asyncio.run(serve(config, connect, dsn, host, port, is_published_on_loopback=published_on_loopback))
 
 
 def find_missing_web_modules() -> list[str]:

@@ -5,7 +5,7 @@ import json
 from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Literal
 
 import psycopg
 import typer
@@ -60,6 +60,10 @@ def install_ledger(
     ] = False,
     worker: Annotated[list[str] | None, typer.Option(help="Login or group for workers. Repeatable.")] = None,
     reader: Annotated[list[str] | None, typer.Option(help="Read-only login role. Repeatable.")] = None,
+    standbys: Annotated[
+        Literal["never-promoted"] | None,
+        typer.Option(help="Allow a first installation beside asynchronous standbys."),
+    ] = None,
     as_json: JsonOption = False,
 ) -> None:
     """Install or upgrade the ledger. Safe to run repeatedly.
@@ -94,11 +98,11 @@ def install_ledger(
         raise typer.BadParameter("pass --dsn or set RESCIND_LEDGER_ADMIN_DSN, or use --print-sql")
     with _map_errors_to_exit_codes():
         if print_sql:
-            script = build_install_sql(workers=worker or (), readers=reader or ())
+            script = build_install_sql(workers=worker or (), readers=reader or (), standbys=standbys)
             script = f"begin isolation level read committed;\n\n{script}\n\ncommit;"
             typer.echo(json.dumps({"sql": script}) if as_json else script)
             return
-        version = install(dsn, workers=worker or (), readers=reader or ())
+        version = install(dsn, workers=worker or (), readers=reader or (), standbys=standbys)
     if as_json:
         print_json({"version": version, "granted": roles})
         return

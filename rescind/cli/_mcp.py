@@ -1,7 +1,6 @@
 """The `mcp` commands, which serve an MCP server's or an application's tools with a history and undo."""
 
 import asyncio
-import logging
 import math
 import os
 import re
@@ -243,8 +242,6 @@ def _serve_and_exit(serve: Callable[["ProxyServer"], Awaitable[None]], timeout: 
     from rescind.mcp._server import ProxyServer  # noqa: PLC0415  (an optional layer)
 
     configure_logging()
-    # The plugin warns about the missing alert channel at every start. Here each problem is in a response.
-    logging.getLogger("rescind._core.plugin._plugin").setLevel(logging.ERROR)
 
     async def serve_until_done(server: ProxyServer) -> NoReturn:
         try:

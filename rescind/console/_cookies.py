@@ -20,6 +20,11 @@ ModelT = TypeVar("ModelT", bound=BaseModel)
 _MAX_COOKIE_CHARS = 3900  # browsers drop a cookie whose name and value exceed 4,096 bytes
 
 
+def get_cookie_prefix(config: ConsoleConfig) -> str:
+    """Return how names begin. `__Host-` stops other subdomains from setting one; the port separates local consoles."""
+    return "__Host-rescind" if config.is_https else f"rescind-{urlsplit(config.url).port or 80}"
+
+
 @dataclass(frozen=True)
 class SignedCookie(Generic[ModelT]):
     """One kind of cookie. The browser can read its content but not change it, and scripts can do neither."""
@@ -55,9 +60,8 @@ class SignedCookie(Generic[ModelT]):
         response.delete_cookie(self.get_name(config, suffix), secure=config.is_https, httponly=True)
 
     def get_name(self, config: ConsoleConfig, suffix: str = "") -> str:
-        """Return the name. `__Host-` stops other subdomains from setting it; the port separates local consoles."""
-        prefix = "__Host-rescind" if config.is_https else f"rescind-{urlsplit(config.url).port or 80}"
-        return f"{prefix}-{self.kind}{suffix}"
+        """Return the cookie's name."""
+        return f"{get_cookie_prefix(config)}-{self.kind}{suffix}"
 
     def _build_serializer(self, config: ConsoleConfig) -> URLSafeTimedSerializer:
         # The salt keeps a cookie from passing as another kind, or from outliving a change to the login settings.

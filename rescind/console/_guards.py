@@ -1,4 +1,4 @@
-"""Rejects requests for other hosts, from other sites and of excessive size, and sets the security headers."""
+"""Rejects requests for other hosts, from other sites, of excessive size or without the token; sets security headers."""
 
 import secrets
 from urllib.parse import parse_qsl, urlsplit
@@ -6,11 +6,12 @@ from urllib.parse import parse_qsl, urlsplit
 from starlette.datastructures import Headers, MutableHeaders
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
-from starlette.responses import PlainTextResponse
+from starlette.responses import PlainTextResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from rescind.console._config import ConsoleConfig, is_loopback
 from rescind.console._cookies import Session
+from rescind.console._token import check_token
 
 HEALTH_PATH = "/health"
 CODEC_PATH = "/codec"
@@ -47,7 +48,7 @@ class GuardMiddleware:
 
         await (self._check(scope) or self._app)(scope, receive, send_with_headers)
 
-    def _check(self, scope: Scope) -> PlainTextResponse | None:
+    def _check(self, scope: Scope) -> Response | None:
         if scope["type"] == "lifespan":  # not a request; its end closes the ledger's connections
             return None
         headers = Headers(scope=scope)
@@ -60,7 +61,7 @@ class GuardMiddleware:
             return PlainTextResponse("The URL is too long. Nothing was changed.", 414)
         if not path.startswith(f"{CODEC_PATH}/") and not self._is_own_request(scope["method"], headers):
             return PlainTextResponse("The request came from another site. Nothing was changed.", 403)
-        return None
+        return check_token(self._config, Request(scope))
 
     def _is_own_host(self, host: str) -> bool:
         """Reject other names, through which a site could reach a loopback console by DNS rebinding."""

@@ -6,11 +6,14 @@ from dataclasses import replace
 import typer
 import uvicorn
 
+from rescind._core.ledger._development import is_in_development
 from rescind._operator._connection import ServerConnector, profile
 from rescind._operator._errors import ExitCode, Stopped
 from rescind.console._app import create_app
 from rescind.console._backend import Backend
 from rescind.console._config import ConsoleConfig
+from rescind.console._token import load_token
+from rescind.ledger import LedgerError
 
 _SHUTDOWN_SECONDS = 5
 
@@ -38,7 +41,15 @@ def create_server(config: ConsoleConfig, backend: Backend) -> uvicorn.Server:
     return uvicorn.Server(options)
 
 
-async def serve(config: ConsoleConfig, connect: ServerConnector, dsn: str, host: str, port: int) -> None:
+async def serve(
+    config: ConsoleConfig,
+    connect: ServerConnector,
+    dsn: str,
+    host: str,
+    port: int,
+    *,
+    is_published_on_loopback: bool,
+) -> None:
     """Serve until SIGINT or SIGTERM. An unreachable server is reported, and is tried again by each request."""
     backend = Backend(connect, dsn, profile().namespace or "default")
     try:
@@ -48,6 +59,8 @@ async def serve(config: ConsoleConfig, connect: ServerConnector, dsn: str, host:
     except Stopped as stopped:
         problem = str(stopped).partition("\n")[0]
         typer.echo(f"{problem}\nThe pages work without Temporal, but decisions do not.", err=True)
+    if not (config.has_login or is_published_on_loopback or await _is_known_development(backend)):
+        config = replace(config, token=load_token())
     http = create_server(config, backend)
     listener = listen(host, port)
     if config.has_login:
@@ -56,5 +69,14 @@ async def serve(config: ConsoleConfig, connect: ServerConnector, dsn: str, host:
         mode = "read-only"
     else:
         mode = "without a login"
-    typer.echo(f"The console is at {config.url} ({mode}).")
+    link = f"{config.url}/?token={config.token}" if config.token else config.url
+    typer.echo(f"The console is at {link} ({mode}).")
     await http.serve([listener])
+
+
+async def _is_known_development(backend: Backend) -> bool:
+    """A ledger that does not respond may be that of production."""
+    try:
+        return await is_in_development(await backend.open_ledger())
+    except LedgerError:
+        return False

@@ -69,7 +69,6 @@ def add_plugin_everywhere(ledger: str) -> Generator[None]:
         mock.patch.dict(os.environ, RESCIND_LEDGER_DSN=ledger),
         # A test that breaks its fake provider also breaks the lookup, and will not repair it.
         mock.patch.object(TIMINGS, "lookup_retry_seconds", TIMINGS.brief_lookup_retry_seconds),
-        _drop_logs(["_warn_if_no_alert_channel"], _plugin.__name__),
         # The time-skipping server has neither schedules nor a list of search attributes.
         _drop_logs(["search_attributes", "schedule"], _housekeeping.__name__),
     ):

@@ -57,7 +57,7 @@ async def announce_approval_request(
     _LOG.log(level, "A step waits for approval: %s", _format_decision(params, "approve"))
     queue = get_application_queue(activity.info().task_queue)
     # Without a channel, the alert would only repeat the line above, and use up its one delivery.
-    if alerting.are_approvers_unstated and alerting.channels:
+    if alerting.are_approvers_unstated and alerting.channels and not runtime.is_in_development:
         await send_notice(get_client(), _build_untold_notice(params, queue))
     if not alerting.approval_channels:
         return

@@ -53,11 +53,13 @@ class EncryptionConfig:
         is_enabled: Whether new values are encrypted. Existing values are decrypted regardless.
         key_ring: Rescind's own keys, if any.
         digest_key: The HMAC key for the digests of requests.
+        is_declined: Whether encryption was turned off explicitly.
     """
 
     is_enabled: bool = False
     key_ring: KeyRing | None = None
     digest_key: bytes | None = field(default=None, repr=False)
+    is_declined: bool = False
 
     @classmethod
     def load(cls, keys: str | None = None, *, encrypt: bool | None = None) -> EncryptionConfig:
@@ -76,6 +78,7 @@ class EncryptionConfig:
             is_enabled=is_enabled,
             key_ring=KeyRing(keys) if has_encryption_keys else None,
             digest_key=parsed.get(DIGEST_KEY_ID),
+            is_declined=encrypt is False,
         )
 
     def build_codec(self, codec: PayloadCodec | None) -> PayloadCodec | None:

@@ -5,9 +5,9 @@ client fails each call of a saga immediately. The saga waits as in an outage, so
 activity slot. `WorkerRuntime` opens the ledger already held, and only `_release_ledger` lifts the hold. This is
 unrelated to an operator's hold on a step.
 
-A worker fails at startup only for an error that no retry can change: a malformed DSN, a rejected login or an outdated
-ledger. Those must halt a rollout while the old workers still run, so the worker waits up to two seconds for the
-ledger's response. An outage of the ledger only holds the sagas, because other workflows do not need the ledger.
+A worker fails at startup only for an error that no retry can change: a malformed DSN, a rejected login, an outdated
+ledger or a missing safeguard. Those must halt a rollout while the old workers still run, so the worker waits up to two
+seconds for the ledger's response. An outage of the ledger only holds the sagas, because other workflows do not need it.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from rescind._core.alerts._models import Alert, AlertConfig, SweepFinding
 from rescind._core.encryption._keys import EncryptionError, KeysMissing
 from rescind._core.failover._restore_check import check_for_restore, read_scheduled_count
 from rescind._core.ledger._errors import LedgerBehind, LedgerError, LedgerLoginRejected, LedgerUnavailable
+from rescind._core.plugin._safeguards import PluginConfigurationError
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind._core.reconciliation._search_attributes import require_search_attributes
 from rescind._core.sweeper._delivery import SendSweepAlert
@@ -103,8 +104,11 @@ class StartupTask:
 class Housekeeping:
     """Connects to the ledger, checks it and registers the search attributes, once for all workers of a plugin."""
 
-    def __init__(self, runtime: WorkerRuntime, alerting: AlertConfig) -> None:
+    def __init__(
+        self, runtime: WorkerRuntime, alerting: AlertConfig, require_safeguards: Callable[[], None]
+    ) -> None:
         self._runtime = runtime
+        self._require_safeguards = require_safeguards
         self._alerting = alerting
         self._worker_count = 0
         self._tasks = AsyncExitStack()
@@ -122,6 +126,7 @@ class Housekeeping:
         Raises:
             rescind.ledger.LedgerError: The database has rejected the login, or has no usable ledger.
             KeysMissing: The namespace is encrypted and the process has no keys.
+            PluginConfigurationError: The process is outside development, and lacks a safeguard.
         """
         async with self._lock:
             if not self._worker_count:
@@ -203,6 +208,8 @@ class Housekeeping:
         ledger = self._runtime.ledger
         try:
             await ledger.connect()
+            await self._runtime.detect_development()
+            self._require_safeguards()
             await check_for_restore(client, ledger, self._runtime.namespace_id)
         except Exception as error:
             is_starting = not self._worker_count
@@ -223,7 +230,7 @@ def _is_permanent(error: Exception) -> bool:
         return True
     if isinstance(error, LedgerUnavailable | LedgerBehind):
         return False
-    return isinstance(error, LedgerError | KeysMissing)
+    return isinstance(error, LedgerError | KeysMissing | PluginConfigurationError)
 
 
 async def _is_schedule_down(client: Client) -> bool:

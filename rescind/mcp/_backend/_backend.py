@@ -62,8 +62,10 @@ class Backend:
             BackendUnavailableError: Temporal cannot be reached, or the encryption settings are invalid.
         """
         try:
-            # The MCP client is told when its call waits for approval.
-            options = self._build_client_options(tools, {"approval_alerts": (), **plugin_options})
+            # The MCP client is told of each problem, and when its call waits for approval.
+            has_channels = bool(os.environ.get("RESCIND_ALERT_URLS", "").strip())
+            defaults: dict[str, Any] = {"alerts": None if has_channels else (), "approval_alerts": ()}
+            options = self._build_client_options(tools, defaults | plugin_options)
             async with asyncio.timeout(_CONNECT_TIMEOUT_SECONDS):
                 return await Client.connect(**options, runtime=_get_runtime())
         except EncryptionError as error:

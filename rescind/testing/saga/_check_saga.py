@@ -20,6 +20,7 @@ from temporalio.client import Client, Plugin, WorkflowExecutionStatus
 from temporalio.runtime import LoggingConfig, Runtime, TelemetryConfig, TelemetryFilter
 from temporalio.worker import Worker
 
+from rescind._core.ledger._development import assume_development
 from rescind._core.plugin._plugin import RescindPlugin
 from rescind._temporal_compat import get_workflow_name, is_dynamic_workflow
 from rescind.testing import _advice
@@ -148,6 +149,7 @@ async def check_saga(
         workflow, name, queue, make_input, world, people, Patience(patience.total_seconds()), long_lived
     )
     async with AsyncExitStack() as stack:
+        stack.enter_context(assume_development())
         stack.enter_context(_suppress_injected_error_logs())
         if Fault.HTTP_ERROR in faults:
             stack.enter_context(TRANSPORTS.allow_wrapping())

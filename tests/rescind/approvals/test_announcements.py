@@ -28,9 +28,12 @@ CONFIG = AlertConfig((Pager("chat"),), approval_channels=(Pager("chat"), Pager("
 PENDING = OpenGate(SAGA, KEY, OLD.digest, {}, 2, NOW, NOW + WEEK, ())
 
 
-async def announce(params=OLD, pending=PENDING, *, config=CONFIG, has_keys=False, error=None):
+async def announce(
+    params=OLD, pending=PENDING, *, config=CONFIG, has_keys=False, error=None, is_in_development=False
+):
     """Return the workflow that was started, with its input, alert and options, or None."""
     worker = Worker()
+    worker.runtime._resources.is_in_development = is_in_development
     worker.start_workflow, worker.ledger.has_keys = AsyncMock(side_effect=error), has_keys
     worker.ledger.gates = AsyncMock(
         side_effect=lambda saga, *_, **__: [pending] if saga == pending.saga else []
@@ -123,6 +126,11 @@ async def test_operators_get_one_notice_for_each_tool_if_approvers_are_unstated(
 @pytest.mark.parametrize(("channels", "is_unstated"), [(CONFIG.channels, False), ((), True)])
 async def test_operators_are_not_told_without_a_channel_or_if_approvers_are_stated(channels, is_unstated):
     assert await announce(config=AlertConfig(channels, are_approvers_unstated=is_unstated)) is None
+
+
+async def test_operators_are_not_told_in_development():
+    config = AlertConfig(CONFIG.channels, are_approvers_unstated=True)
+    assert await announce(config=config, is_in_development=True) is None
 
 
 async def test_decided_request_is_not_announced():

@@ -2,7 +2,6 @@
 
 import logging
 from datetime import timedelta
-from functools import partial
 from typing import Any
 
 import pytest
@@ -15,11 +14,9 @@ from temporalio.worker import Worker
 from rescind import undoable
 from rescind._core.plugin._traceback_filter import TOOL_TRACEBACK_FILTER
 from rescind._core.protocol._payloads import FailedAttempt
-from rescind.reconciliation import Alert
-from tests.rescind.sagas import Sagas, eventually
+from tests.rescind.sagas import Sagas
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import World
-from tests.support.app import ConnectApp
 
 pytestmark = pytest.mark.ci
 
@@ -28,15 +25,6 @@ pytestmark = pytest.mark.ci
 async def fail() -> None:
     """An activity of the application's own."""
     raise ValueError("its own words")
-
-
-class Pager:
-    """A channel."""
-
-    name = "pager"
-
-    async def send(self, alert: Alert) -> None:
-        """Tell nobody."""
 
 
 @workflow.defn
@@ -90,24 +78,6 @@ def test_log_line_names_an_application_error_type_once(is_wrapped: bool) -> None
     record = logging.makeLogRecord({"msg": "failed", "exc_info": (type(error), error, None)})
     TOOL_TRACEBACK_FILTER.filter(record)
     assert record.getMessage() == "failed: Declined: no funds"
-
-
-@pytest.mark.parametrize("alerts", [[], [Pager()]])
-async def test_worker_without_alert_channel_warns_once_per_plugin(
-    connect_app: ConnectApp,
-    task_queue: str,
-    caplog: pytest.LogCaptureFixture,
-    alerts: list[Pager],
-) -> None:
-    """It says so at its start, once for all workers of a plugin, and how to change that."""
-    client = await connect_app(alerts=alerts)
-    with caplog.at_level(logging.WARNING, "rescind"):
-        for number in range(2):
-            async with Worker(client, task_queue=f"{task_queue}-{number}", activities=[fail]) as worker:
-                await eventually(partial(getattr, worker, "is_running"))
-    said = [each.getMessage() for each in caplog.records if "has no alert channel" in each.getMessage()]
-    assert len(said) == (0 if alerts else 1)
-    assert all("RescindPlugin(alerts=[...])" in each for each in said)
 
 
 class Printer:
