@@ -84,14 +84,14 @@ async def test_input_without_a_version_keeps_its_steps_and_logs_them(
 
 
 async def test_sold_out_hotel_is_called_once_and_flight_is_cancelled(business: Business) -> None:
-    """Asked once: a refusal is final and needs no lookup; the flight is given back."""
+    """Asked once: a refusal is final, and one lookup confirms it; the flight is given back."""
     wanted = new_trip(f"Full {uuid.uuid4()}")
     await business.sandbox.mark_sold_out("hotels", wanted.hotels[0].hotel)
     before = await calls_of_hotels(business)
     report = await business.rollback(BookTrip.run, wanted)
     assert "is sold out. Nothing was booked" in report.error
     assert states(report) == {"book_seats#1": "undone", "book_stay#1": "absent"}
-    assert await calls_of_hotels(business) == [before[0] + 1, before[1]]
+    assert await calls_of_hotels(business) == [before[0] + 1, before[1] + 1]
     assert await business.count_bookings(wanted) == {"flights": 0, "hotels": 0, "blind": 0}
 
 

@@ -27,7 +27,9 @@ def find_lost_settings(
     new = _without_own_id(new)
     lost = list(_iter_differences(old["HostConfig"], new["HostConfig"]))
     from_image: Mapping[str, Any] = old_image.get("Config") or {}
-    own = {name: _subtract(value, from_image.get(name)) for name, value in old["Config"].items()}
+    own: dict[str, Any] = {
+        name: _subtract(value, from_image.get(name)) for name, value in old["Config"].items()
+    }
     labels: Mapping[str, str] = own.get("Labels") or {}
     own["Labels"] = {name: value for name, value in labels.items() if not name.startswith("rescind.")}
     own.pop(

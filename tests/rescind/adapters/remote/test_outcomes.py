@@ -108,7 +108,8 @@ BY_KEY = {"lookup": "Find", "lookup_by_key": True}
 @pytest.mark.parametrize(
     ("options", "error_type", "message", "is_decline"),
     [
-        (BY_KEY, "Declined", "HTTP Error 504", True),
+        (BY_KEY, "Declined", "HTTP Error 422", True),
+        (BY_KEY, "Declined", "HTTP Error 504", False),
         ({"rejected": NON_RETRYABLE}, "Failed", "HTTP Error 504", False),
         ({"rejected": NON_RETRYABLE}, "KeyError", "id", True),
         (BY_KEY | {"rejected": NON_RETRYABLE}, "KeyError", "id", False),
