@@ -1,21 +1,25 @@
-"""Retries all unresolved steps of a tool, for `retry --tool` and the console. Each is an ordinary `retry` decision."""
+"""Retries all unresolved steps of a tool, for `retry --tool` and the console. Each is an ordinary `retry` decision.
+
+Nobody has looked at each of these steps, so no such retry vouches that an unanswered compensation did nothing.
+"""
 
 import asyncio
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from pydantic import JsonValue
 
 from rescind._core.contract._sentences import FAILED_WITH_PREFIX, LAST_ATTEMPT_PREFIX, LOOKUP_FAILED_PREFIX
 from rescind._core.contract._tool_names import format_tool_name
-from rescind._core.ledger._operator_calls import OpenEffect
+from rescind._core.ledger._operator_calls import OpenEffect, UnresolvedReason
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._search import SagaSearch
 from rescind._core.ledger._views import SagaView
 from rescind._core.protocol._payloads import has_lookup, parse_origin
 from rescind._core.protocol._remains import get_compensation_name
 from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState
+from rescind._core.reconciliation._payloads import may_be_undone_already
 from rescind._operator._bulk_run import BulkResult, BulkRun, BulkTarget
 from rescind._operator._cases import format_count
 from rescind._operator._connection import Server
@@ -42,6 +46,21 @@ class RetryTarget:
     saga: str
     reference: str | None
     effect: OpenEffect
+    includes_refused: bool = False
+
+    @property
+    def is_refused(self) -> bool:
+        """Whether its undo was refused, and `includes_refused` therefore decides whether it is retried."""
+        effect = self.effect
+        is_final = effect.how is UnresolvedReason.FINAL
+        return is_final and not (effect.has_unknown_undo or effect.hold or effect.waits_for_pivot)
+
+    @property
+    def skipped_for(self) -> str | None:
+        """Why the step is left alone, or None."""
+        if may_be_undone_already(self.effect):
+            return "its compensation got no answer and may have worked, so it needs a decision of its own"
+        return "its undo was refused" if self.is_refused and not self.includes_refused else None
 
     @property
     def step(self) -> str:
@@ -54,7 +73,9 @@ class RetryTarget:
         return self.effect.error
 
 
-async def list_retry_targets(ledger: Ledger, namespace_id: str, tool: str) -> list[RetryTarget]:
+async def list_retry_targets(
+    ledger: Ledger, namespace_id: str, tool: str, *, includes_refused: bool = False
+) -> list[RetryTarget]:
     """Return a tool's unresolved steps in a namespace in the order of undo: the newest saga and step first."""
     search = SagaSearch(ledger)
     targets = list[RetryTarget]()
@@ -62,7 +83,11 @@ async def list_retry_targets(ledger: Ledger, namespace_id: str, tool: str) -> li
         unresolved = await ledger.open_effects(saga.id, _MAX_STEPS_PER_SAGA)
         # A step that has failed past the pivot has no undo or lookup to repeat.
         effects = [effect for effect in unresolved.effects if not effect.has_failed] if unresolved else []
-        targets += [RetryTarget(saga.id, saga.reference, effect) for effect in effects if effect.tool == tool]
+        targets += [
+            RetryTarget(saga.id, saga.reference, effect, includes_refused)
+            for effect in effects
+            if effect.tool == tool
+        ]
     return targets
 
 
@@ -162,9 +187,14 @@ class BulkRetry(BulkRun[RetryTarget]):
             return BulkResult(target, "unresolved", "Not sent, because another retry is in progress.")
         if hold := next((row.hold for row in view.effects if row.key == target.effect.key), None):
             return BulkResult(target, "unresolved", f"Not sent, because it is {hold.text}.")
+        current = await self._read_again(target)
+        if current.skipped_for:
+            return BulkResult(target, "unresolved", f"Skipped, because {current.skipped_for}.")
+        decision = {"step": target.step, **self._author}
+        if current.effect.has_unknown_undo:  # only then, because workers of 0.11.0 reject this field
+            decision["is_bulk"] = True
         try:
             async with run_upstream_worker(view.id, lock=True):
-                decision = {"step": target.step, **self._author}
                 message = (await send_resolution(self._server, view, Action.RETRY, decision)).words
         except Stopped as stopped:
             if stopped.code is ExitCode.UNREACHABLE:
@@ -175,3 +205,9 @@ class BulkRetry(BulkRun[RetryTarget]):
             await self._ledger.show(view.id), target.step
         )
         return BulkResult(target, "unresolved" if is_listed else "cleared", message)
+
+    async def _read_again(self, target: RetryTarget) -> RetryTarget:
+        """Return the step as it is now, because an automatic retry may have run since the preview."""
+        saga = await self._ledger.open_effects(target.saga, _MAX_STEPS_PER_SAGA)
+        effects = (effect for effect in (saga.effects if saga else ()) if effect.key == target.effect.key)
+        return replace(target, effect=next(effects, target.effect))

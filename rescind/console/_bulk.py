@@ -42,12 +42,16 @@ _MAX_ERRORS = 5
 
 
 class _Scope(BaseModel):
-    """A tool's steps. `namespace` and `kind` narrow them to a row, and a selection repeats the parameter `case`."""
+    """A tool's steps. `namespace` and `kind` narrow them to a row, and a selection repeats the parameter `case`.
+
+    `includes_refused` is like the option `--include-refused` of `retry`.
+    """
 
     tool: str = Field(min_length=1)
     namespace: str | None = None
     kind: CaseKind | None = None
     is_selection: bool = False
+    includes_refused: bool = False
 
 
 class _BulkForm(_Scope):
@@ -63,7 +67,7 @@ class _BulkPages(Generic[TargetT]):
     """The preview and the progress page of one bulk action."""
 
     verb: Literal["retry", "resume"]
-    list_targets: Callable[[Server, Ledger, str, str], Awaitable[list[TargetT]]]
+    list_targets: Callable[[Server, Ledger, str, _Scope], Awaitable[list[TargetT]]]
     create_run: Callable[..., BulkRun[TargetT]]
     get_since: Callable[[TargetT], datetime]
     is_skipped: Callable[[TargetT], bool]
@@ -79,13 +83,16 @@ class _BulkPages(Generic[TargetT]):
         found = await self._find_targets(visit, scope)
         targets = [target for target in found if not self.is_skipped(target)]
         until = max(map(self.get_since, targets), default=None)
+        skipped = list(filter(self.is_skipped, found))
         return visit.render(
             "bulk.html",
             verb=self.verb,
             title=self.format_title(scope.tool, targets),
             description=self.describe(targets),
             targets=targets,
-            skipped=list(filter(self.is_skipped, found)),
+            skipped=skipped,
+            refused=sum(isinstance(target, RetryTarget) and target.is_refused for target in skipped),
+            with_refused=self._build_url(visit, scope.model_copy(update={"includes_refused": True})),
             errors=count_errors(targets)[:_MAX_ERRORS],
             action=self._build_url(visit, scope, until=until and until.isoformat()),
             can_send=self._can_send(visit),
@@ -148,7 +155,8 @@ class _BulkPages(Generic[TargetT]):
 
     def _list_commands(self, scope: _Scope, targets: Sequence[TargetT]) -> list[tuple[list[str], list[str]]]:
         if not scope.is_selection:
-            return [([self.verb], ["--tool", format_tool_name(scope.tool)])]
+            flags = ["--include-refused"] if scope.includes_refused else []
+            return [([self.verb], ["--tool", format_tool_name(scope.tool), *flags])]
         return [
             ([self.verb, strip_namespace(target.saga), *([target.step] if self.verb == "retry" else [])], [])
             for target in targets
@@ -166,7 +174,7 @@ class _BulkPages(Generic[TargetT]):
             raise HTTPException(
                 400, f"These sagas belong to the namespace {name}. Nothing was sent. Use its console."
             )
-        targets = await self.list_targets(server, ledger, namespace_id, scope.tool)
+        targets = await self.list_targets(server, ledger, namespace_id, scope)
         if scope.kind:
             row = {(case.saga, case.step) for case in await list_cases(ledger) if case.kind == scope.kind}
             targets = [target for target in targets if (target.saga, target.step) in row]
@@ -177,16 +185,18 @@ class _BulkPages(Generic[TargetT]):
 
 RETRY: _BulkPages[RetryTarget] = _BulkPages(
     "retry",
-    lambda _, ledger, namespace_id, tool: list_retry_targets(ledger, namespace_id, tool),
+    lambda _, ledger, namespace_id, scope: list_retry_targets(
+        ledger, namespace_id, scope.tool, includes_refused=scope.includes_refused
+    ),
     BulkRetry,
     get_since=lambda target: target.effect.since,
-    is_skipped=lambda _: False,
+    is_skipped=lambda target: target.skipped_for is not None,
     format_title=format_retry_title,
     describe=describe_retry,
 )
 RESUME: _BulkPages[ResumeTarget] = _BulkPages(
     "resume",
-    list_resume_targets,
+    lambda server, ledger, namespace_id, scope: list_resume_targets(server, ledger, namespace_id, scope.tool),
     BulkResume,
     get_since=lambda target: target.since,
     is_skipped=lambda target: target.skipped_for is not None,

@@ -203,7 +203,7 @@ def test_runbook_prints_shown_alert_and_output(shell: Shell) -> None:
     with kill_on_exit(start(command, shell.environment, cwd=shell.project)):
         shell.wait_for_log("the courier is unavailable")
         for line in "".join(re.findall(r"```sh\n(.*?)```", text(RUNBOOK), re.DOTALL)).splitlines():
-            is_retry = "retry --tool" in line  # it needs a confirmation, and the refund is refused again
+            is_retry = "retry --tool" in line  # it skips the refund that was refused
             result = shell.run(f"{line.partition('#')[0]} --yes" if is_retry else line)
             assert result.returncode == (3 if is_retry else 0), result.stdout
     assert shell.read_states("order-31") == ["undone"] * 3

@@ -111,7 +111,8 @@ async def test_refused_bulk_retry_and_disputed_resolve_are_shown_again(
     world.plan["unmake desk"] = ["refuse"] * 10
     case = await site.start(world, "make_thing desk", fail=True)
     await site.sagas.failure(case.handle)
-    await check_refusal(web, await web.get("/retry?tool=toy.make_thing"), {"who": " ", "note": NOTE})
+    [link] = re.findall(r'href="(/retry[^"]+)"', (await web.get("/retry?tool=toy.make_thing")).text)
+    await check_refusal(web, await web.get(html.unescape(link)), {"who": " ", "note": NOTE})
 
     target, _ = read_form(page := await web.get(case.url))
     question = await submit(web, page, {"who": "cleo", "action": "resolve", "note": "by phone"})

@@ -25,6 +25,7 @@ from rescind._core.reconciliation._payloads import (
     UnresolvedStep,
     format_next_action,
     list_forward_hold,
+    may_be_undone_already,
 )
 
 _LEADS = {
@@ -43,7 +44,10 @@ def format_alert_action(saga: str, status: ReconciliationStatus, step: Unresolve
     text = format_options(lead, options)
     verb = _find_bulk_verb(status, step, options)
     if verb and step.tool:
-        text += f"\nFor all such steps: `{format_tool_command('rescind', verb, format_tool_name(step.tool))}`"
+        command = format_tool_command("rescind", verb, format_tool_name(step.tool))
+        if verb == "retry" and step.how is UnresolvedReason.FINAL:
+            command += " --include-refused"
+        text += f"\nFor all such steps: `{command}`"
     text = format_options(text, [offer_show("Other choices" if options else "Details", saga)])
     return f"{text}\n{FAILED_STEP_ADVICE}." if _has_only_failed(step) else text
 
@@ -67,7 +71,7 @@ def _find_bulk_verb(status: ReconciliationStatus, step: UnresolvedStep, options:
         return None
     if step.is_reopened or step.how in _DECIDED_ONE_BY_ONE:
         return None
-    if step.is_unrepeated or step.is_handed_over:  # the step may already be undone
+    if step.is_unrepeated or step.is_handed_over or may_be_undone_already(step):
         return None
     return "retry" if Action.RETRY in step.allowed_actions else None
 
@@ -138,14 +142,19 @@ def _advise_undo(saga: str, step: UnresolvedStep) -> tuple[str, list[Option]]:
             offer(Action.RESOLVE, "Correct it manually, and record that", *note),
             offer(Action.WAIVE, "Or let its effect stay", "--note", "REASON"),
         ]
+    hold = offer_hold("Before you undo it manually, hold it, or a retry may undo it twice", saga, step.step)
+    correction = (
+        [offer(Action.CONFIRM, "If the confirmed result is wrong", *result)] if step.is_confirmed else []
+    )
+    if may_be_undone_already(step):
+        return "a call of the compensation got no answer, and may have worked. Check the provider first.", [
+            hold,
+            offer(Action.RESOLVE, "If the step is undone, record that", *note),
+            *correction,
+            offer(Action.RETRY, "Only if it is not, repeat the undo"),
+        ]
     if step.is_retried_automatically:
         lead = "the undo is retried automatically."
     else:
         lead = _LEADS.get(step.how, "the undo waits for you.")
-    options = [
-        offer_hold("Before you undo it manually, hold it, or a retry may undo it twice", saga, step.step)
-    ]
-    if step.is_confirmed:
-        options.append(offer(Action.CONFIRM, "If the confirmed result is wrong", *result))
-    options.append(offer(Action.RETRY, "Or repeat the undo once the cause is fixed"))
-    return lead, options
+    return lead, [hold, *correction, offer(Action.RETRY, "Or repeat the undo once the cause is fixed")]

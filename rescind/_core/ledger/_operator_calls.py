@@ -82,6 +82,7 @@ class OpenEffect:
         waits_for_pivot: In a rollback, the undo of this earlier step waits while the pivot may still have an effect.
         can_hold_forward: An operator can hold the step in order to do its work.
         has_expired_hold: Such a hold has expired, so the operator may have done that work.
+        has_unknown_undo: A call of the compensation may have taken effect without returning.
     """
 
     key: str
@@ -114,6 +115,7 @@ class OpenEffect:
     can_hold_forward: bool = False
     has_expired_hold: bool = False
     is_handed_over: bool = False
+    has_unknown_undo: bool = False
 
     @property
     def remains(self) -> Remains:
@@ -309,6 +311,7 @@ class UnresolvedCalls(LedgerConnection):
         seconds: float | None = None,
         corrects: bool = False,
         fingerprint: str | None = None,
+        is_bulk: bool = False,
     ) -> RecordState | Wait | LedgerRefusal:
         """Record an operator's decision on an effect.
 
@@ -323,6 +326,7 @@ class UnresolvedCalls(LedgerConnection):
             seconds: How long a hold lasts. Zero ends the current hold, whoever has it.
             corrects: Whether the decision may replace a `done` that the lookup contradicted, or an unrepeated undo.
             fingerprint: The fingerprint of the confirmed result, as for `settle`.
+            is_bulk: Whether a retry is one of many, and so does not vouch that an unanswered compensation did nothing.
         """
         finding: JsonValue = None
         if seen is not None:
@@ -330,6 +334,8 @@ class UnresolvedCalls(LedgerConnection):
         options: dict[str, JsonValue] = {"seconds": seconds, "fingerprint": fingerprint}
         if corrects:
             options["corrects"] = True
+        if is_bulk:
+            options["is_bulk"] = True
         response = await self._call_function(
             _DECODE_RESOLVE,
             "resolve",

@@ -52,6 +52,7 @@ from rescind._core.reconciliation._payloads import (
     OperatorInput,
     ReconciliationStatus,
     UnresolvedStep,
+    is_bulk_retry,
 )
 from rescind._core.saga import _scheduling
 from rescind._core.saga._patches import Patch
@@ -125,6 +126,7 @@ class ActivityCaller:
                 seconds=decision.seconds if isinstance(decision, HoldInput) else None,
                 is_fallback=queue != own_queue,
                 is_unrepeated=step is not None and step.is_unrepeated,
+                is_bulk=is_bulk_retry(decision),
             )
             return self._start_activity(
                 OPERATOR_ACTION_ACTIVITY,

@@ -33,6 +33,8 @@ HOLD = {"who": "anna", "until": 0}
     [
         ({}, "hold retry", "retry"),
         ({"how": "final"}, "hold retry", "retry"),
+        ({"how": "final", "has_unknown_undo": True}, "hold resolve retry", None),
+        ({"has_unknown_undo": True}, "hold retry", "retry"),
         ({"how": "conflict"}, "hold retry", "retry"),
         ({"is_confirmed": True}, "hold confirm retry", "retry"),
         ({"how": "disputed"}, "hold retry", None),
@@ -67,7 +69,8 @@ def test_alert_has_the_commands_for_this_saga_and_for_all(
     redacted = redact_alert(alert).text
 
     assert re.findall(rf"(?m)^ +rescind (\w+) {SAGA}", redacted) == [*verbs.split(), "show"]
-    assert re.findall(r"`rescind (\w+) --tool charge`", redacted) == ([bulk] if bulk else [])
+    flag = " --include-refused" if facts.get("how") == "final" else ""
+    assert re.findall(rf"`rescind (\w+) --tool charge{flag}`", redacted) == ([bulk] if bulk else [])
     assert ("4242" in alert.text, "4242" in redacted) == (True, False)
     assert len(re.sub(r"rescind .*", "", line.to_do).split()) <= 70
 

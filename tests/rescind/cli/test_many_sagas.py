@@ -64,7 +64,9 @@ async def retry_without_workers(desk: Desk) -> set[str]:
     """Return the outcomes of sending each step's retry three times to a namespace that has no worker."""
     address, ledger = desk.sagas.client.service_client.config.target_host, desk.sagas.ledger
     server = Server(await Client.connect(address, namespace=await new_namespace(address, "idle")), address)
-    targets = await list_retry_targets(ledger, await fetch_namespace_id(desk.sagas.client), "toy.make_thing")
+    targets = await list_retry_targets(
+        ledger, await fetch_namespace_id(desk.sagas.client), "toy.make_thing", includes_refused=True
+    )
     return {
         result.outcome async for result in BulkRetry(server, ledger, who="anna", note=None).run(targets * 3)
     }
@@ -110,6 +112,9 @@ async def test_outage_is_found_previewed_and_retried_with_one_step_failing(desk:
     assert [(await desk.run("unresolved", *flag))[0] for flag in ((), ("--check",))] == [0, 3]
 
     retry, calls = ("retry", "--tool", "toy.make_thing", "--who", "anna"), len(world.log)
+    code, result = await desk.read(*retry, "--yes")
+    assert (code, result["skipped"]) == (3, 6)
+    retry += ("--include-refused",)
     code, preview = await desk.read(*retry, "--dry-run")
     assert (code, preview["remaining"]) == (0, 6)
     rejected = [

@@ -146,12 +146,13 @@ async def test_wrong_commands_lead_to_the_end_of_an_outage(views: Views) -> None
 
     page = await views.web.get("/saga", params={"id": stuck.id})
     incident = await views.web.get(find_link(page, "2 other sagas have this problem"))
-    preview = (await views.web.get(find_link(incident, "Retry all…"))).text
+    skipping = await views.web.get(find_link(incident, "Retry all…"))
+    preview = (await views.web.get(find_link(skipping, "include refused undos"))).text
     assert "refund_rent" in preview.partition("<h1>")[2].partition("</h1>")[0]
     assert preview.count("cannot refund") == 1
     assert [entry for entry in BOOKS if not entry.startswith("charge")] == []
 
-    for words in (one, [*retry, "--yes"], [*resume, "--yes"]):
+    for words in (one, [*retry, "--include-refused", "--yes"], [*resume, "--yes"]):
         assert (await views.run(*words)).code == 0
     assert await get_outcome(waiting) is None
     assert [BOOKS.count(" ".join(each)) for each in failures] == [1] * 4

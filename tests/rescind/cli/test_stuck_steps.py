@@ -155,7 +155,10 @@ async def test_filters_accept_the_users_name_and_reject_an_unknown_one(views: Vi
         page = await views.web.get(path, params={"tool": "take_paymnet"})
         assert (page.status_code, "Nearest: take_payment" in page.text) == (400, True)
     BLOCKED.clear()
-    assert [(await views.run("retry", "--tool", "take_payment", "--yes")).code for _ in range(2)] == [0, 0]
+    assert [
+        (await views.run("retry", "--tool", "take_payment", "--include-refused", "--yes")).code
+        for _ in range(2)
+    ] == [0, 0]
     assert REFUNDED.count("order-2") == 1
 
 
