@@ -6,7 +6,6 @@ import asyncio
 import getpass
 import json
 import os
-import sys
 import uuid
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
@@ -25,6 +24,7 @@ from rescind._core.protocol._formatting import escape_control_characters, format
 from rescind._operator._connection import ServerConnector
 from rescind._operator._errors import ExitCode, Stopped
 from rescind.cli._agent_loop import run_agent_loop
+from rescind.cli._confirmation import require_confirmation, require_terminal
 from rescind.cli._options import HelpPanel, PreApproveOption
 from rescind.cli._plan import format_plan_markdown, render_plan_preview
 from rescind.cli._start import StartOptions, require_worker, start_with_memo
@@ -191,12 +191,8 @@ def _validate_agent_options(model: str, *, yes: bool, dry_run: bool, save: Path 
     """Reject unusable options before the model is called."""
     if not model:
         raise Stopped(_NO_MODEL_MESSAGE, ExitCode.BAD_INPUT)
-    if not (yes or dry_run or sys.stdin.isatty()):
-        raise Stopped(
-            "Cannot ask for confirmation: standard input is not a terminal. Nothing was started. Pass --yes to run "
-            "the plan without confirming, or --dry-run to only show it.",
-            ExitCode.BAD_INPUT,
-        )
+    if not (yes or dry_run):
+        require_terminal()
     if save and (save.exists() or not save.parent.is_dir()):
         problem = "already exists" if save.exists() else "is in a directory that does not exist"
         raise Stopped(f"{save} {problem}. Nothing was started. Use another --save path.", ExitCode.BAD_INPUT)
@@ -245,9 +241,9 @@ def _save_and_confirm_plan(plan: plans.Plan, options: _AgentOptions) -> bool:
     if options.dry_run:
         typer.echo("\nDry run: nothing was started.")
         return False
-    if options.yes or typer.confirm("\nRun this plan?"):
-        return True
-    raise Stopped("Plan declined. Nothing was run.", ExitCode.BAD_INPUT)
+    if not options.yes:
+        require_confirmation("\nRun this plan?", refusal="Plan declined. Nothing was run.")
+    return True
 
 
 def _build_start_options(

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import sys
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -45,6 +44,7 @@ from rescind._operator._submit import (
     send_approval,
 )
 from rescind.approvals import Verdict
+from rescind.cli._confirmation import require_confirmation
 from rescind.cli._options import (
     HelpPanel,
     JsonOption,
@@ -303,11 +303,8 @@ def _print_changed_request(approval: OpenGate, command: str) -> None:
 async def _confirm_changed_request(approval: OpenGate, command: str) -> None:
     """Raise `Stopped` unless a person has seen the request. A script that merely repeats `approve` has not."""
     _print_changed_request(approval, command)
-    if not (sys.stdin.isatty() and await asyncio.to_thread(typer.confirm, "Approve this request?", err=True)):
-        raise Stopped(
-            "The request has changed. Nothing was sent. Review it, and then approve it with --digest or reject it.",
-            ExitCode.BAD_INPUT,
-        )
+    refusal = "The request has changed. Nothing was sent. Review it, and then approve it with --digest or reject it."
+    await asyncio.to_thread(require_confirmation, "Approve this request?", refusal=refusal)
 
 
 async def _wait_for_decided_step(server: Server, dsn: str | None, approval: OpenGate) -> None:

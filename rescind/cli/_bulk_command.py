@@ -1,7 +1,6 @@
 """What `retry --tool` and `resume` share: the preview, confirmation, progress and exit code."""
 
 import asyncio
-import sys
 from collections.abc import Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field
@@ -22,6 +21,7 @@ from rescind._operator._cases import format_count, group_cases, list_cases
 from rescind._operator._connection import Server, fetch_namespace_id
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import get_short_name
+from rescind.cli._confirmation import require_confirmation
 from rescind.cli._options import print_json
 from rescind.ledger import Ledger
 
@@ -78,15 +78,9 @@ class BulkCommand:
         for error, count in count_errors(targets)[:_MAX_ERRORS_SHOWN]:
             self._say(f"  {count} x {truncate_text(error, _MAX_ERROR_CHARS)}")
 
-    async def _confirm(self, question: str, *, is_required: bool = True) -> None:
-        if self.yes or not (is_required or sys.stdin.isatty()):
-            return
-        if not sys.stdin.isatty():
-            raise Stopped(
-                "There is no terminal to confirm on. Nothing was sent. Add --yes.", ExitCode.BAD_INPUT
-            )
-        if not await asyncio.to_thread(typer.confirm, question, err=self.as_json):
-            raise Stopped("Nothing was sent.", ExitCode.BAD_INPUT)
+    async def _confirm(self, question: str) -> None:
+        if not self.yes:
+            await asyncio.to_thread(require_confirmation, question)
 
     async def _run_all(self, bulk: BulkRun[TargetT], targets: Sequence[TargetT]) -> list[BulkResult[TargetT]]:
         results: list[BulkResult[TargetT]] = []

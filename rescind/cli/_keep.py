@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Annotated
@@ -22,6 +21,7 @@ from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import find_saga, get_short_name, open_ledger
 from rescind._operator._submit import format_keep_result, send_keep
 from rescind.cli._bulk_command import read_namespace_id
+from rescind.cli._confirmation import require_confirmation
 from rescind.cli._options import HelpPanel, JsonOption, KeyOption, SagaArgument, WhoOption, get_login_name
 from rescind.cli._signing import sign_if_required
 from rescind.identity import Statement
@@ -35,7 +35,9 @@ def add_keep_command(app: typer.Typer, connect: ServerConnector, ledger: Callabl
         saga: SagaArgument,
         *,
         note: Annotated[str, typer.Option(help="Why the effects may remain.")],
-        yes: Annotated[bool, typer.Option("--yes", help="Skip the confirmation on a terminal.")] = False,
+        yes: Annotated[
+            bool, typer.Option("--yes", help="Skip the confirmation. Required without a terminal.")
+        ] = False,
         who: WhoOption = None,
         key: KeyOption = None,
         as_json: JsonOption = False,
@@ -69,8 +71,7 @@ def add_keep_command(app: typer.Typer, connect: ServerConnector, ledger: Callabl
         except ValidationError as error:
             problems = "; ".join(format_validation_errors(error, "input"))
             raise Stopped(f"Invalid option {problems}. Nothing was sent.", ExitCode.BAD_INPUT) from None
-        should_confirm = sys.stdin.isatty() and not yes
-        view, result = asyncio.run(_keep(connect, ledger(), decision, key, should_confirm=should_confirm))
+        view, result = asyncio.run(_keep(connect, ledger(), decision, key, should_confirm=not yes))
         typer.echo(_format_json(view, result) if as_json else _format_text(view, result))
 
 
@@ -92,8 +93,8 @@ async def _keep(
         if view.pivot
         else f"Terminate {name} and keep its effects permanently?"
     )
-    if should_confirm and not await asyncio.to_thread(typer.confirm, question, err=True):
-        raise Stopped("Nothing was changed.", ExitCode.BAD_INPUT)
+    if should_confirm:
+        await asyncio.to_thread(require_confirmation, question)
     proof = await sign_if_required(dsn, Statement.for_keep(view.id, note=decision.note), key)
     result = await send_keep(
         server, decision.model_copy(update={"saga": strip_namespace(view.id), "proof": proof})

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from typing import Annotated
 
 import typer
@@ -14,8 +13,9 @@ from rescind._core.ledger._views import SagaSummary
 from rescind._core.protocol._formatting import escape_control_characters, format_command
 from rescind._core.protocol._states import SagaState
 from rescind._operator._connection import Server, fetch_namespace_id
-from rescind._operator._errors import ExitCode, Stopped
+from rescind._operator._errors import Stopped
 from rescind._operator._find_saga import open_ledger
+from rescind.cli._confirmation import require_confirmation
 
 Again = Annotated[bool, typer.Option("--again", help="Run even if this workflow ID has already completed.")]
 """The `--again` option, for commands that start a saga."""
@@ -28,12 +28,10 @@ async def confirm_rerun(server: Server, workflow_id: str, *, command: str) -> No
         return
     started = f"{done.started.astimezone():%Y-%m-%d %H:%M:%S}"
     notice = f"{workflow_id} has already completed (started {started}) and has not been undone."
-    if sys.stdin.isatty() and typer.confirm(f"{notice} Run it again?"):
-        return
     undo = format_command(command, "undo", strip_namespace(done.id))
     message = f"{notice} Nothing was started. To run it again, add --again."
     hint = "It was purged and cannot be undone." if isinstance(done, PurgedSaga) else f"To undo it: {undo}"
-    raise Stopped(f"{message} {hint}", ExitCode.BAD_INPUT)
+    require_confirmation(f"{notice} Run it again?", refusal=f"{message} {hint}")
 
 
 async def _find_completed_saga(server: Server, workflow_id: str) -> SagaSummary | PurgedSaga | None:

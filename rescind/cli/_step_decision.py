@@ -37,6 +37,7 @@ from rescind._operator._unresolved import (
     is_unrepeated,
     reject_placeholder,
 )
+from rescind.cli._confirmation import require_confirmation
 from rescind.cli._next_commands import build_missing_step_error, format_next_commands
 from rescind.cli._options import print_json
 from rescind.cli._signing import sign_if_required
@@ -75,6 +76,7 @@ async def submit_decision(
     key: Path | None,
     as_json: bool,
     command: str,
+    yes: bool,
 ) -> ExitCode:
     """Validate and submit an operator decision, then print its result. Raise `Stopped` if it is not accepted.
 
@@ -86,11 +88,12 @@ async def submit_decision(
     parsed = parse_decision(verb, decision)
     server = await connect()
     view, step, has_result = await _require_decidable_step(server, dsn, saga, verb, parsed, command=command)
+    # A script's decision is recorded despite the lookup, and the disagreement is then listed and sets the exit code.
     can_ask = not as_json and sys.stdin.isatty() and sys.stdout.isatty()
     if can_ask and (verb is Action.RESOLVE or has_result):
         await _confirm_against_lookup(server, view, verb, parsed)
     if is_repeat := verb is Action.RETRY and is_unrepeated(view, step.step):
-        await _warn_of_repeat(step.step, can_ask=can_ask)
+        await _warn_of_repeat(step.step, yes=yes)
         decision["repeat"] = True
     if verb.needs_proof(is_disputed=step.is_disputed or is_repeat) and (
         proof := await sign_if_required(dsn, parsed.build_statement(verb, view.id), key)
@@ -134,14 +137,14 @@ async def _is_listed_as_unrepeated(dsn: str | None, saga: str, step: str) -> boo
     return False
 
 
-async def _warn_of_repeat(step: str, *, can_ask: bool) -> None:
+async def _warn_of_repeat(step: str, *, yes: bool) -> None:
     warning = (
         f"Warning: this calls the whole compensation of {step} again. A refund that it has already made may happen "
         "twice, and it may remove what has since been created under the same name."
     )
     Console(stderr=True).print(Text(warning, "yellow"), soft_wrap=True)
-    if can_ask and not await asyncio.to_thread(typer.confirm, "Call it again?"):
-        raise Stopped("Nothing was changed.", ExitCode.BAD_INPUT)
+    if not yes:
+        await asyncio.to_thread(require_confirmation, "Call it again?")
 
 
 async def _confirm_against_lookup(
@@ -154,8 +157,7 @@ async def _confirm_against_lookup(
             (CONFIRM_WARNING, "done") if verb is Action.CONFIRM else ("Resolving does not undo it", "undone")
         )
         Console().print(Text(f"{decision.step}: {disagreement}. {warning}.", "yellow"))
-        if not await asyncio.to_thread(typer.confirm, f"Record it as {state} anyway?"):
-            raise Stopped("Nothing was changed.", ExitCode.BAD_INPUT)
+        await asyncio.to_thread(require_confirmation, f"Record it as {state} anyway?")
 
 
 async def _wait_for_attempt_in_flight(

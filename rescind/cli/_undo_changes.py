@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import signal
-import sys
 from collections import Counter
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
@@ -21,6 +20,7 @@ from rescind._operator._connection import ServerConnector, fetch_namespace_id
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import open_ledger
 from rescind._operator._mcp_changes import stop_on_mcp_error
+from rescind.cli._confirmation import require_confirmation
 from rescind.cli._options import print_json
 from rescind.ledger import Ledger
 from rescind_dev.user_directory import get_user_directory
@@ -132,13 +132,7 @@ class UndoChangesCommand:
             raise Stopped(message, ExitCode.UNREACHABLE) from None
 
     async def _confirm(self, count: int) -> None:
-        if not sys.stdin.isatty():
-            message = (
-                "Nothing was undone, because there is no terminal to confirm it. Pass --yes, or --dry-run."
-            )
-            raise Stopped(message, ExitCode.BAD_INPUT)
-        if not await asyncio.to_thread(typer.confirm, f"\nUndo {count} of these?", err=self.as_json):
-            raise Stopped("Nothing was changed.", ExitCode.BAD_INPUT)
+        await asyncio.to_thread(require_confirmation, f"\nUndo {count} of these?")
 
     async def _execute(self, run: UndoRun) -> bool:
         """Return whether Ctrl-C stopped the undo."""

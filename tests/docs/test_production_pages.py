@@ -204,7 +204,7 @@ def test_runbook_prints_shown_alert_and_output(shell: Shell) -> None:
         shell.wait_for_log("the courier is unavailable")
         for line in "".join(re.findall(r"```sh\n(.*?)```", text(RUNBOOK), re.DOTALL)).splitlines():
             is_retry = "retry --tool" in line  # it skips the refund that was refused
-            result = shell.run(f"{line.partition('#')[0]} --yes" if is_retry else line)
+            result = shell.run(f"{line.partition('#')[0]} --yes")
             assert result.returncode == (3 if is_retry else 0), result.stdout
     assert shell.read_states("order-31") == ["undone"] * 3
     assert shell.read_states("order-34")[:2] == ["resolved"] * 2

@@ -319,7 +319,7 @@ async def test_reset_uses_a_corrected_argument_without_repeating_the_pivot(order
     for _ in range(failed_resets):
         await Sagas(order.app.client, order.ledger, "").reset_to(order.handle, 4)
         assert await order.finish() == ("UndoIncomplete", ["mail old"])
-    result = await order.run("resume")
+    result = await order.run("resume", "--yes")
     assert (result.code, "WARNING" in result.out) == (0, False), result
     assert await order.finish() == (None, ["mail old", "file new"])
 
@@ -338,12 +338,12 @@ async def test_resume_that_a_deploy_made_fail_works_after_the_revert(order):
     await until(has_step_ended)
     await order.deploy()
     for code in (3, 2):
-        assert ((await order.run("resume")).code, await order.finish()) == (
+        assert ((await order.run("resume", "--yes")).code, await order.finish()) == (
             code,
             ("UndoIncomplete", ["mail old"]),
         )
     await order.deploy("old")
-    assert ((await order.run("resume")).code, await order.finish()) == (0, (None, ["mail old"]))
+    assert ((await order.run("resume", "--yes")).code, await order.finish()) == (0, (None, ["mail old"]))
 
 
 @pytest.mark.release

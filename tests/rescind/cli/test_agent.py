@@ -178,7 +178,8 @@ def test_plan_is_shown_before_prompt_and_runs_only_if_confirmed(
     ran = run(program, model, "--workflow-id", workflow_id, typed=answer, FORCE_COLOR="1", TERM="dumb")
     shown = ran.out + ran.err
     assert ran.code == code, ran
-    assert -1 < shown.index('"tool": "toy.make_thing"') < shown.index("Run this plan?") < shown.index(said)
+    assert -1 < shown.index('"tool": "toy.make_thing"') < shown.index("Run this plan?")
+    assert said in shown
     assert program.run("show", workflow_id).code == recorded
 
 

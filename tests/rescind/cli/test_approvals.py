@@ -51,7 +51,7 @@ def test_critical_undo_waits_for_second_operator_approval(program: Program, work
     """The dry run says it, the screen how to answer, `approvals` has it, and it goes on once somebody else agrees."""
     assert program.make("dear", workflow_id=workflow_id, tool="toy.make_dear").code == 0
     assert "approval from a second operator" in program.run("undo", workflow_id, "--dry-run").out
-    with program.started("undo", workflow_id, "--who", "anna", "--note", "regretted") as process:
+    with program.started("undo", workflow_id, "--who", "anna", "--note", "regretted", "--yes") as process:
         said = read_until(process, "waits for approval (1 of 2 approvers) until")
         assert "approval from a second operator" in said
         shown = program.run("approvals", "--limit", "500").out

@@ -196,7 +196,8 @@ async def test_unrepeated_undo_alerts_once_and_only_a_warned_retry_repeats_it(ca
         await late_bulk_retry.result()
     assert (REFUNDS[order], await is_listed(case)) == (0, True)
 
-    retried = await views.run(*words)
+    assert (await views.run(*words)).code == 2
+    retried = await views.run(*words, "--yes")
 
     assert (retried.code, "twice" in retried.err) == (0, True), retried.out
     assert (REFUNDS[order], await is_listed(case)) == (1, False)

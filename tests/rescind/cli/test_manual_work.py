@@ -176,7 +176,8 @@ async def test_retrying_step_is_done_by_hand_and_the_disagreement_stays_visible(
     with monkeypatch.context() as patch:
         terminal, questions = SimpleNamespace(isatty=lambda: True), []
         patch.setattr(_step_decision, "sys", SimpleNamespace(stdin=terminal, stdout=terminal))
-        patch.setattr("typer.confirm", questions.append)
+        patch.setattr("rescind.cli._confirmation.sys", SimpleNamespace(stdin=terminal))
+        patch.setattr("typer.confirm", lambda question, **_: questions.append(question))
         assert (await letter.run("confirm", *BY_HAND), len(questions)) == (2, 1)
 
     assert await letter.run("confirm", *BY_HAND) == 3

@@ -177,7 +177,8 @@ async def test_step_that_returns_none_is_confirmed_without_a_result(
     with monkeypatch.context() as patch:  # the lookup disagrees, so a terminal asks first
         terminal, questions = SimpleNamespace(isatty=lambda: True), []
         patch.setattr(_step_decision, "sys", SimpleNamespace(stdin=terminal, stdout=terminal))
-        patch.setattr("typer.confirm", questions.append)
+        patch.setattr("rescind.cli._confirmation.sys", SimpleNamespace(stdin=terminal))
+        patch.setattr("typer.confirm", lambda question, **_: questions.append(question))
         assert ((await views.run(*second)).code, len(questions)) == (2, 1)
     assert (await views.run(*second)).code == 3
     assert (await get_outcome(waiting), "pay n-2" in BOOKS) == (None, False)

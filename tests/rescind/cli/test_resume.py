@@ -198,10 +198,12 @@ async def test_two_terminals_resume_a_saga_once(views, is_stopped):
         await order.terminate(reason="stolen card")
         assert "stolen card" in (await views.run("resume", order.id, "--dry-run")).out
     del BROKEN[order.id]
-    results = await asyncio.gather(*(views.run("resume", order.id, "--who", "anna") for _ in range(2)))
+    results = await asyncio.gather(
+        *(views.run("resume", order.id, "--who", "anna", "--yes") for _ in range(2))
+    )
     assert [result.code for result in results] == [0, 0], results
     assert (await get_outcome(order), read_books(order)) == (None, ["pay", "note", "label"])
-    assert (await views.run("resume", order.id)).code == 0
+    assert (await views.run("resume", order.id, "--yes")).code == 0
     [saga] = await views.ledger.sagas_of(order.id)
     decisions = [
         line.event for line in (await views.ledger.show(saga.id)).journal if line.body.get("who") == "anna"
@@ -218,12 +220,12 @@ async def test_corrected_address_is_used_even_after_a_second_call(views):
 
     order = await start_order(views, post, error="Declined")
     await get_alert(views, order, "buy_postage#1")
-    await views.run("resume", order.id)
+    await views.run("resume", order.id, "--yes")
     await get_alert(views, order, "buy_postage#2")
     del BROKEN[order.id]
     await views.run("reject", order.id, "--note", "wrong address")
     assert await get_outcome(order) == "UndoIncomplete"
-    assert "read_street" in (await views.run("resume", order.id)).out
+    assert "read_street" in (await views.run("resume", order.id, "--yes")).out
     assert (await get_outcome(order), read_books(order)) == (None, ["pay", "label"])
 
 
@@ -240,7 +242,7 @@ async def test_corrected_address_is_used_even_if_an_undo_followed_its_read(views
     await views.run("reject", order.id, "--note", "wrong address")
     await wait_until_unfinished(views, order.id)
     assert any("book_van#1" in line for line in await preview(views, order))
-    assert (await views.run("resume", order.id)).code == 0
+    assert (await views.run("resume", order.id, "--yes")).code == 0
     assert (await get_outcome(order), read_books(order)) == (None, ["pay", "van", "no van", "label"])
 
 
@@ -266,7 +268,7 @@ async def test_reset_repeats_a_repaired_call_that_an_unrelated_undo_followed(vie
             await saga.commit()
 
     order = await wait_until_unfinished(views, (await views.app.start(body)).id)
-    assert (await views.run("resume", order.id)).code == 0
+    assert (await views.run("resume", order.id, "--yes")).code == 0
     assert (await get_outcome(order), read_books(order)) == (None, ["pay", "van", "no van", "label"])
 
 
@@ -286,7 +288,7 @@ async def test_reset_does_not_replay_the_failure_of_an_undo(views):
 
     order = await wait_until_unfinished(views, (await views.app.start(body)).id)
     assert (await views.run("retry", order.id, "book_van#1")).code == 0
-    assert (await views.run("resume", order.id)).code == 0
+    assert (await views.run("resume", order.id, "--yes")).code == 0
     assert (await get_outcome(order), read_books(order)) == (None, ["pay", "van", "no van", "label"])
 
 
@@ -312,7 +314,7 @@ async def test_reset_repeats_no_earlier_work(views, before):
     await views.sweep()
     alert, books = await get_alert(views, order, "a mistake"), read_books(order)
     assert (alert.reference, "a mistake" in alert.termination, len(books)) == ("order 17", True, 2)
-    result = await views.run("resume", f"{order.id}~k")
+    result = await views.run("resume", f"{order.id}~k", "--yes")
     assert (result.code, "WARNING" in result.out) == (0, False), result
     await order.signal(RunBody.resume)
     assert (await get_outcome(order), read_books(order)) == (None, books)
@@ -329,7 +331,7 @@ async def test_step_that_outlived_its_workflow_is_neither_repeated_nor_replaced(
             await call(send_letter, "invoice", "")
 
     async def is_resumed() -> bool:
-        return (await views.run("resume", order.id)).code != 2
+        return (await views.run("resume", order.id, "--yes")).code != 2
 
     release = asyncio.Event()
     order = await start_order(views, work)
@@ -392,7 +394,7 @@ async def test_reset_keeps_what_timers_and_signals_had_decided(views, work, othe
     await until(is_idle)
     await order.terminate()
     del BROKEN[order.id]
-    result = await views.run("resume", order.id)
+    result = await views.run("resume", order.id, "--yes")
     assert result.code == 0, result
     assert (await get_outcome(order), read_books(order)) == (None, ["pay", *others, "label"])
 
@@ -414,9 +416,9 @@ async def test_reset_that_is_not_safe_changes_nothing(views, case):
     order = await start_order(views, work, error="Declined", approval_within=timedelta(seconds=0.1))
     assert await get_outcome(order) == "UndoIncomplete"
     run = (await order.describe()).run_id
-    result = await views.run("resume", order.id)
+    result = await views.run("resume", order.id, "--yes")
     assert (result.code, (await order.describe()).run_id, read_books(order)) == (2, run, ["pay", "note"])
-    assert (await views.run("keep", order.id, "--note", "done")).code == 0
+    assert (await views.run("keep", order.id, "--note", "done", "--yes")).code == 0
 
 
 @pytest.mark.release
@@ -506,7 +508,7 @@ async def test_child_from_before_the_pivot_is_an_obstacle_only_if_it_closed_unse
     if child == "ends unseen":
         await papers.signal(RunBody.resume)
         await papers.result()
-    run, result = (await order.describe()).run_id, await views.run("resume", order.id)
+    run, result = (await order.describe()).run_id, await views.run("resume", order.id, "--yes")
     if child == "ends unseen":
         assert (result.code, (await order.describe()).run_id, read_books(order)) == (2, run, ["pay"])
         return
@@ -539,7 +541,7 @@ async def test_reset_keeps_a_savepoint_s_rollback(views):
     await views.sweep()
     order = await wait_until_unfinished(views, order.id)
     assert await preview(views, order) == []
-    await views.run("resume", order.id)
+    await views.run("resume", order.id, "--yes")
     await order.signal(RunBody.resume)
     assert (await get_outcome(order), read_books(order)) == (None, ["pay", "van", "no van"])
 
@@ -576,7 +578,7 @@ async def test_lost_reply_and_a_second_terminal_reset_once(views, monkeypatch, s
     order = await wait_until_unfinished(views, (await views.app.start(expire)).id)
     send, resets = views.app.client.service_client._rpc_call, []
     monkeypatch.setattr(views.app.client.service_client, "_rpc_call", lose_reply)
-    results = await asyncio.gather(*(views.run("resume", order.id) for _ in range(2)))
+    results = await asyncio.gather(*(views.run("resume", order.id, "--yes") for _ in range(2)))
     assert ([result.code for result in results], resets) == ([0, 0], [False]), results
     assert (await get_outcome(order), read_books(order)) == (None, ["pay", "label"])
 
@@ -617,7 +619,7 @@ async def test_resume_on_a_retired_version_warns_and_holds_the_all_clear(views):
         await until(lambda: preview(views, order))
         await views.run("resume", "--tool", "buy_postage", "--yes")
         assert await get_outcome(order) == "UndoIncomplete"
-        known, result = len(views.inbox.alerts), await views.run("resume", order.id)
+        known, result = len(views.inbox.alerts), await views.run("resume", order.id, "--yes")
         await until(is_held_back)
         assert (result.code, "post.old" in result.out, count_all_clears()) == (0, True, 0)
         async with serve("old"):

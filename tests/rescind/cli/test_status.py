@@ -43,10 +43,10 @@ async def test_views_agree_on_commit_and_undo_in_parts(case: Case) -> None:
     await case.handle.signal(RunBody.resume)
     await case.expect(SagaStatus.DONE)
     assert json.loads(await case.run("undo", "--dry-run", "--json"))["report"] is None
-    undone = json.loads(await case.run("undo", "--step", "make_thing#2", "--json"))
+    undone = json.loads(await case.run("undo", "--step", "make_thing#2", "--json", "--yes"))
     assert (len(undone["preview"]["steps"]), undone["report"]["status"]) == (1, SagaStatus.PARTLY_UNDONE)
     await case.expect(SagaStatus.PARTLY_UNDONE)
-    await case.run("undo", "--step", "make_thing#1")
+    await case.run("undo", "--step", "make_thing#1", "--yes")
     await case.expect(SagaStatus.UNDONE, outcome="completed", code=0)
 
 
@@ -107,14 +107,17 @@ async def test_views_agree_on_undo_of_approved_irreversible_step(case: Case) -> 
     await case.expect(SagaStatus.WAITS_FOR_APPROVAL)
     await case.run("approve")
     await case.expect(SagaStatus.DONE)
-    assert json.loads(await case.run("undo", "--json", code=3))["report"]["status"] == SagaStatus.NOT_CLEAN
+    assert (
+        json.loads(await case.run("undo", "--json", "--yes", code=3))["report"]["status"]
+        == SagaStatus.NOT_CLEAN
+    )
     await case.expect(SagaStatus.NOT_CLEAN)
 
 
 async def test_views_agree_on_undo_in_progress(case: Case) -> None:
     case.world.plan["unmake a"] = ["held"] * 9
     await case.finish((MAKE_THING, "a"))
-    undoing = asyncio.create_task(case.views.run("undo", case.handle.id))
+    undoing = asyncio.create_task(case.views.run("undo", case.handle.id, "--yes"))
     await until_called(case.world, "unmake a")
     watching = asyncio.create_task(case.run("watch", code=1))
     await case.expect(SagaStatus.BEING_UNDONE)
@@ -163,7 +166,7 @@ async def test_views_agree_on_stalled_and_cancelled_saga(case: Case) -> None:
 async def test_views_agree_on_kept_saga(case: Case) -> None:
     await case.start((MAKE_THING, "a"), pause)
     await case.handle.execute_update(RunBody.wait_until_paused)
-    await case.run("keep", "--note", "wanted")
+    await case.run("keep", "--note", "wanted", "--yes")
     await case.expect(SagaStatus.NOT_CLEAN)
 
 
@@ -194,7 +197,7 @@ async def test_views_agree_on_resolution_that_lookup_contradicts(case: Case) -> 
 async def test_views_agree_on_waived_step_of_undo(case: Case) -> None:
     case.world.plan["unmake a"] = ["conflict"]
     await case.finish((MAKE_THING, "a"), (MAKE_THING, "b"))
-    await case.run("undo", code=3)
+    await case.run("undo", "--yes", code=3)
     await case.expect(SagaStatus.NEEDS_A_PERSON)
     await case.expect_alert(SagaStatus.NEEDS_A_PERSON)
     await case.run("waive", "make_thing#1", "--note", "wanted")

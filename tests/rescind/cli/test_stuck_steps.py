@@ -169,7 +169,7 @@ async def test_web_ui_names_the_compensation_on_every_recovery_path(views: Views
 
     committed = await views.app.start(in_saga(lambda: call(take_payment, Order("order-4"))))
     await get_outcome(committed)
-    assert (await views.run("undo", committed.id)).code == 0
+    assert (await views.run("undo", committed.id, "--yes")).code == 0
 
     terminated = await views.app.start_paused(
         in_saga(then_pause(lambda: call(take_payment, Order("order-5"))))

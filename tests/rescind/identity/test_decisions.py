@@ -272,7 +272,7 @@ async def test_critical_undo_needs_second_approver_from_tool_group(
     """One signature requests the undo and waives the irreversible step. The second approver needs the tools' group."""
     handle = await start(sagas, world, "make_dear", "tell_world", approved=["toy.tell_world"])
     await handle.result()
-    undoing = asyncio.ensure_future(rescind("anna", "undo", handle.id, "--who", "the boss"))
+    undoing = asyncio.ensure_future(rescind("anna", "undo", handle.id, "--who", "the boss", "--yes"))
     gate = await wait_for_request(sagas, handle, approvals=1)
     waiting = sagas.client.get_workflow_handle(gate.shown["workflow"])
     for name, reason in (("anna", "different approver"), ("cleo", "needs the group press")):
@@ -362,9 +362,9 @@ async def test_keep_needs_the_permission_to_waive_every_step(
     saga = strip_namespace(await sagas.saga_id(handle))
     with pytest.raises(Stopped, match="no proof"):
         await send_keep(Server(sagas.client, "here"), KeepSagaInput(saga=saga, who="anna", note="ours"))
-    rejected = await rescind("cleo", "keep", handle.id, "--note", "ours")
+    rejected = await rescind("cleo", "keep", handle.id, "--note", "ours", "--yes")
     assert (rejected.code, (await sagas.view(handle)).state) == (2, "open")
-    assert (await rescind("ben", "keep", handle.id, "--note", "ours", "--who", "boss")).code == 0
+    assert (await rescind("ben", "keep", handle.id, "--note", "ours", "--who", "boss", "--yes")).code == 0
     assert await list_authors(sagas, handle) == [("keep", "ben@example.com", "ssh")]
     details = [effect.restoration["detail"] for effect in (await sagas.view(handle)).effects]
     assert ["ben@example.com: ours" in detail for detail in details] == [True, True]

@@ -42,7 +42,7 @@ async def test_resume_needs_an_approver(sagas: Sagas, rescind, world: World, is_
     await wait_for_request(sagas, handle)
     if is_stopped:
         await handle.terminate()
-    assert ((await rescind("cleo", "resume", handle.id)).code, world.makes["make_blind"]) == (2, 0)
-    assert (await rescind("ben", "resume", handle.id)).code == 0
+    assert ((await rescind("cleo", "resume", handle.id, "--yes")).code, world.makes["make_blind"]) == (2, 0)
+    assert (await rescind("ben", "resume", handle.id, "--yes")).code == 0
     await sagas.client.get_workflow_handle(handle.id).result()
     assert [who for _, who, _ in await list_authors(sagas, handle)] == ["ben@example.com"]

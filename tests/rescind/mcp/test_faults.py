@@ -65,7 +65,7 @@ async def test_kills_and_a_full_restart(user_environment: dict[str, str], tmp_pa
         assert entry["state"] == "needs an operator"
         assert "not sent" not in entry["detail"]  # it was sent, and the edit hides whether it took effect
         assert await proxy.undo(since="start") == {abandoned: "rejected", for_the_chat: "undone"}
-    result = await run_rescind_process(user_environment, "undo", for_the_terminal)
+    result = await run_rescind_process(user_environment, "undo", for_the_terminal, "--yes")
 
     assert result.code == 0, result
     assert (folder / "a").read_text() == "edited by hand"

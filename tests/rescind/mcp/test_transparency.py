@@ -87,7 +87,7 @@ async def test_prefixed_server_with_roots_and_irreversible_writes(
         assert await proxy.undo(changes=[irreversible]) == {irreversible: "rejected"}
         missing = await proxy.call("edit_file", path="none", edits=[{"oldText": "a", "newText": "b"}])
         assert get_text(missing).startswith("ENOENT")
-    result = await run_rescind(proxy_environment, "undo", change)
+    result = await run_rescind(proxy_environment, "undo", change, "--yes")
 
     assert result.code == 0, result
     assert [(tmp_path / file).read_text() for file in ("a", "latin")] == ["old", "new"]

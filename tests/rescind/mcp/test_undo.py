@@ -201,11 +201,11 @@ async def test_terminal_keeps_a_later_edit(proxy_environment: dict[str, str], tm
     cwd.rmdir()
 
     (data / "a").write_text("edited by hand")
-    refused = await run_rescind(proxy_environment, "undo", change)
+    refused = await run_rescind(proxy_environment, "undo", change, "--yes")
     assert (refused.code, (data / "a").read_text()) == (2, "edited by hand"), refused
 
     (data / "a").write_text("new")
-    undone = await run_rescind(proxy_environment, "undo", change)
+    undone = await run_rescind(proxy_environment, "undo", change, "--yes")
     assert (undone.code, (data / "a").exists()) == (0, False), undone
 
 
@@ -221,7 +221,7 @@ async def test_terminal_needs_the_same_variables(proxy_environment: dict[str, st
         change = await proxy.write("put", name="a", text="new")
 
     for variables in ({}, {"KEYSTORE_DIR": str(theirs)}):
-        refused = await run_rescind(proxy_environment | variables, "undo", change)
+        refused = await run_rescind(proxy_environment | variables, "undo", change, "--yes")
         assert (refused.code, "KEYSTORE_DIR" in refused.err) == (4, True), refused
 
     undone = await interrupt_undo(environment, ours, change)

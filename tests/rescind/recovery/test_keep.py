@@ -54,7 +54,9 @@ def keep(sagas: Sagas, ledger_dsn: str) -> Any:
     deployment = Deployment(sagas.client.service_client.config.target_host, sagas.client, ledger_dsn)
 
     async def run(name: str, note: str = "the customer keeps it") -> Any:
-        result = await deployment.run_command("keep", name, "--who", "anna", "--note", note, "--json")
+        result = await deployment.run_command(
+            "keep", name, "--who", "anna", "--note", note, "--json", "--yes"
+        )
         return json.loads(result.out) if result.out else result
 
     return run

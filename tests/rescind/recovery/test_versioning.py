@@ -306,7 +306,7 @@ async def test_pinned_steps_are_undone_by_their_version_until_it_has_no_workers(
                 await order.signal("end", end)
                 assert (await wait_for_outcome(order) == "completed") is (end == "ok")
             await shop.sweep()
-            undone = await shop.run_command("undo", committed.id)
+            undone = await shop.run_command("undo", committed.id, "--yes")
             assert undone.code == 0, undone.out + undone.err
             await eventually(lambda: shop.pager.was_alerted(stuck), within=90)
             reconciliation = shop.client.get_workflow_handle(
@@ -332,7 +332,7 @@ async def test_pinned_steps_are_undone_by_their_version_until_it_has_no_workers(
             expired.add(("shop.v1", "q"))
             # Otherwise the stopped worker's last polls would count.
             monkeypatch.setattr(TIMINGS, "max_worker_poll_interval", timedelta())
-            undone = await shop.run_command("undo", late.id)
+            undone = await shop.run_command("undo", late.id, "--yes")
             assert undone.code == 0, undone.out + undone.err
             assert _list_builds(late, "recall") == ["v2", "v2"]
             for text in (*await _read_details(shop, late), undone.out):

@@ -71,7 +71,7 @@ class _Session:
             await client.get_schedule_handle(SWEEP_ID).delete()
 
             await _run_show(client, "regretted", Show(_ALL_STEPS))
-            await self.run_command("undo", "regretted", "--who", "anna")
+            await self.run_command("undo", "regretted", "--who", "anna", "--yes")
             WALLS["scaffold"] = ""
             await _run_show(client, "stuck", Show(["paint"], "fail"))
             del WALLS["scaffold"]

@@ -32,7 +32,9 @@ async def test_commands_and_retention(
         await write_note(client, tmp_path / "kept")
         undone = await write_note(client, tmp_path / "undone")
         stuck = await write_note(client, tmp_path / "stuck", "permanent")
-        results = await asyncio.gather(run_process("undo", undone), run_process("undo", stuck))
+        results = await asyncio.gather(
+            run_process("undo", undone, "--yes"), run_process("undo", stuck, "--yes")
+        )
         assert [result.code for result in results] == [0, 3], results
     assert [(tmp_path / name).exists() for name in ("kept", "undone", "stuck")] == [True, False, True]
     stop_backend(directory)

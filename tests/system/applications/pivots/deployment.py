@@ -136,7 +136,9 @@ class Story:
         )
 
     async def execute(self, command: str, *, code: int = 0) -> str:
-        program, *words = shlex.split(command.replace("--dry-run", "--yes"))
+        program, *words = shlex.split(command.replace("--dry-run", ""))
+        if program == "rescind" and words[0] in ("undo", "keep", "resume"):
+            words.append("--yes")
         environment = self.deployment.environment
         if program == "rescind":
             words = ["-m", "rescind", *words]
