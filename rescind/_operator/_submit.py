@@ -3,7 +3,7 @@
 import asyncio
 import os
 import uuid
-from collections.abc import Coroutine, Mapping
+from collections.abc import Coroutine, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
@@ -340,9 +340,19 @@ async def fetch_undo_preview(server: Server, target: UndoTarget, step: str | Non
 
 
 def build_undo_input(
-    target: UndoTarget, preview: SagaUndoPreview, *, is_partial: bool, who: str, why: str
+    target: UndoTarget,
+    preview: SagaUndoPreview,
+    *,
+    is_partial: bool,
+    who: str,
+    why: str,
+    leave: Sequence[str] = (),
 ) -> UndoSagaInput:
-    """Return the input, without a proof, that undoes what the preview shows."""
+    """Return the input, without a proof, that undoes what a confirmed preview shows.
+
+    Confirming names each step that stays. `leave` has further names, for steps that a long preview does not list.
+    """
+    staying = [step.step for step in preview.steps if step.stays]
     return UndoSagaInput(
         saga=target.saga,
         who=who,
@@ -351,7 +361,7 @@ def build_undo_input(
         steps=tuple(step.step for step in preview.steps) if is_partial else None,
         task_queue=target.queue,
         min_version=target.min_version,
-        let_stand=tuple(step.step for step in preview.steps if step.stays),
+        let_stand=tuple(dict.fromkeys([*staying, *leave])),
     )
 
 

@@ -96,7 +96,9 @@ def test_directory_with_docker_steps_says_how_to_continue_and_that_works(tmp_pat
                 assert any("RESCIND_DOCKER_SOCKET=" in note for note in running(tmp_path).notes)
         assert len(list_containers()) == 1
         with run_application() as application:
-            application.run("starter.py", "undo", f"provision-{name}", "--note=done", "--yes")
+            application.run(
+                "starter.py", "undo", f"provision-{name}", "--note=done", "--yes", "--leave=chat.notify"
+            )
         assert list_containers() == []
 
 

@@ -226,7 +226,9 @@ class UndoSagaInput(FrozenModel):
         below: The position in the step order from which a continued run resumes.
         counts: The saga's steps by status when the previous run ended, so that a continued run need not read them all.
         page: The number of steps to undo per run, or None for the worker's setting.
-        let_stand: Irreversible steps that the requester agrees to leave in place. They raise no alert.
+        let_stand: The irreversible steps that may stay, each by its ID (`ship#1`) or its tool's name (`ship`). The undo
+            of a whole saga that is committed, or past its pivot, fails with `UndoRefused` if any other would stay.
+            Named steps raise no alert, but the undo then ends with `UndoIncomplete` and the outcome `LEFT`.
         min_version: The saga's minimum ledger version, which selects the undo workflow's task queue.
         proof: The requester's proof of identity. Workers with an operator policy need it unless the undo is automatic.
         request_id: Set by the undo workflow to its first run ID.

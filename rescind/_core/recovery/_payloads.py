@@ -45,6 +45,7 @@ class ClaimSagaResult(FrozenModel):
         shown: Whether the `RescindState` search attribute is available.
         min_version: The saga's minimum ledger version.
         requester: Who requested the undo, or None if the undo is automatic.
+        let_stand: The irreversible steps in `records` that the requester has named, by their ID or their tool.
 
     Histories store this result, so a field keeps its stored name, and a new one needs a default. A repair in
     `failover/` restores the claim from `epoch`, `steps_to_undo` and `requester`.
@@ -67,6 +68,7 @@ class ClaimSagaResult(FrozenModel):
     shown: bool = False
     min_version: int = 0
     requester: Identity | None = None
+    let_stand: list[str] = Field(default=[])
 
 
 CLAIM_SAGA_ACTIVITY = ActivitySpec(

@@ -9,7 +9,7 @@ outcome. Recorded histories must replay, so a change to the order of the command
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from pydantic import JsonValue
 from temporalio import workflow
@@ -226,7 +226,8 @@ class UndoSagaWorkflow:
         context.show_unwinding()
         to_undo = [record for record in context.newest_first() if record.step in claim.steps_to_undo]
         applied = (record for record in to_undo if record.state is RecordState.APPLIED)
-        to_waive = [record for record in applied if record.step in params.let_stand]
+        named = {*params.let_stand, *claim.let_stand}
+        to_waive = [record for record in applied if record.step in named]
         if to_waive and not Patch.WAIVE_IN_UNDO.is_active():  # older histories did not waive
             to_waive = []
         await undo_steps(context, [candidate for candidate in to_undo if candidate not in to_waive])
@@ -235,7 +236,7 @@ class UndoSagaWorkflow:
         if claim.more:
             position = {"epoch": claim.epoch, "below": to_undo[-1].seq, "counts": context.count_steps()}
             return params.model_copy(update=position)
-        return await _finish_undo(context, params, claimed=claim.epoch is not None)
+        return await _finish_undo(context, params, named, claimed=claim.epoch is not None)
 
 
 async def _claim_saga(params: UndoSagaInput, queues: StepQueues) -> ClaimSagaResult:
@@ -280,15 +281,17 @@ async def _waive_irreversible_step(context: SagaContext, params: UndoSagaInput, 
     context.set_state(record, RecordState.RESOLVED)
 
 
-async def _finish_undo(context: SagaContext, params: UndoSagaInput, *, claimed: bool) -> SagaReport:
-    """Return the final report. Raise `UndoIncomplete` if a step is unresolved, or if the requester waived one."""
+async def _finish_undo(
+    context: SagaContext, params: UndoSagaInput, named: Collection[str], *, claimed: bool
+) -> SagaReport:
+    """Return the final report. Raise `UndoIncomplete` if a step is unresolved, or if a `named` one was waived."""
     report = await _report_undo_outcome(context, params, claimed=claimed)
     waived = {record.step: record.summary for record in context.records if was_waived(record)}
     report.steps = [  # the effect of a waived step remains, whoever waived it
         step.model_copy(update={"compensation": CompensationStatus.FAILED}) if step.step in waived else step
         for step in report.steps
     ]
-    summary = "; ".join(waived[step] for step in waived if step in params.let_stand)
+    summary = "; ".join(waived[step] for step in waived if step in named)
     if not summary:  # only the waivers of this request make it fail, not those of an earlier operator
         return report
     context.set_state_attribute(StateAttributeValue.NOT_CLEAN)

@@ -27,7 +27,13 @@ from rescind.testing.saga._names import INJECTED_PREFIX
 from rescind.testing.saga._patience import Patience
 from rescind.testing.saga._pivot import wait_until_left_to_operator
 from rescind.testing.saga._results import RemainingChange
-from rescind.testing.saga._saga_states import SagaStates, find_tool, needs_operator_past_pivot, recover_sagas
+from rescind.testing.saga._saga_states import (
+    SagaStates,
+    find_tool,
+    list_saga_tools,
+    needs_operator_past_pivot,
+    recover_sagas,
+)
 from rescind.testing.saga._snapshot_diff import FlatSnapshot, diff_snapshots, flatten_snapshot
 from rescind.testing.saga._workflow_result import WorkflowOutcome, wait_for_outcome
 
@@ -284,10 +290,19 @@ class FaultRunner:
             return sagas
         ends: list[str] = []
         for saga in reversed(sagas.committed):
-            params = UndoSagaInput(saga=saga, who="check_saga", why="fault injection test", committed=True)
+            params = UndoSagaInput(
+                saga=saga,
+                who="check_saga",
+                why="fault injection test",
+                committed=True,
+                let_stand=await list_saga_tools(self._client, saga),  # this affects only irreversible steps
+            )
             end, _ = await self._wait_with_operator(await start_undo(self._client, params, join=True))
             ends.append(f"undo workflow {end.summary}")
         sagas = await recover_sagas(self._client, run, self._application.patience)
+        # Whoever names a step knows that it stays, and is left to deal with it, as after an alert.
+        waived = sagas.waived_steps
+        sagas = replace(sagas, unresolved=sagas.unresolved | waived, undone_steps=sagas.undone_steps - waived)
         return replace(sagas, error="; ".join(ends)) if sagas.committed else sagas
 
     async def _is_busy(self, workflow_id: str) -> bool:

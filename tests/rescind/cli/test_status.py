@@ -108,7 +108,9 @@ async def test_views_agree_on_undo_of_approved_irreversible_step(case: Case) -> 
     await case.run("approve")
     await case.expect(SagaStatus.DONE)
     assert (
-        json.loads(await case.run("undo", "--json", "--yes", code=3))["report"]["status"]
+        json.loads(await case.run("undo", "--json", "--yes", "--leave", "tell_world#1", code=3))["report"][
+            "status"
+        ]
         == SagaStatus.NOT_CLEAN
     )
     await case.expect(SagaStatus.NOT_CLEAN)

@@ -122,7 +122,7 @@ async def test_undo_is_automatic_only_if_the_sweeper_would_start_it(
         (MAKE_DEAR, "committed", SECOND, 1),
         (MAKE_DEAR, "open", WHOLE, 0),
         (MAKE_THING, "committed", WHOLE, 0),
-        (SHOUT, "committed", WHOLE, 0),
+        (SHOUT, "committed", WHOLE | {"let_stand": (SHOUT.name,)}, 0),
     ],
 )
 async def test_only_committed_critical_steps_need_approval(
@@ -135,6 +135,33 @@ async def test_only_committed_critical_steps_need_approval(
 
     assert (len(result.critical), result.epoch) == (count, None if count else 1)
     assert (await stage.ledger.show(saga.id)).epoch == (0 if count else 1)
+
+
+@pytest.mark.parametrize(
+    ("state", "has_pivot", "fields", "is_refused"),
+    [
+        ("committed", False, WHOLE, True),
+        ("committed", False, WHOLE | {"let_stand": ("step#1",)}, True),
+        ("committed", False, SECOND, False),
+        ("sealed", False, WHOLE, True),
+        ("open", True, {}, True),
+        ("open", True, {"let_stand": (SHOUT.name,)}, False),
+        ("open", False, {}, False),
+    ],
+    ids=str,
+)
+async def test_undo_of_a_kept_saga_must_name_its_irreversible_steps(
+    stage: Stage, state, has_pivot, fields, is_refused
+) -> None:
+    saga = await stage.add("applied applied", state, "gone", tool=SHOUT)
+    if has_pivot:
+        await stage.ledger.restore_pivot(saga.at(1))
+
+    if is_refused:
+        assert "step#2" in await stage.get_rejection(CLAIM_SAGA_ACTIVITY, build_input(saga, **fields))
+    else:
+        await claim(stage, saga, **fields)
+    assert (await stage.ledger.show(saga.id)).epoch == (0 if is_refused else 1)
 
 
 def test_approval_is_bound_to_the_whole_request() -> None:

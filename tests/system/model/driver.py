@@ -489,8 +489,10 @@ class Driver:
             who="anna",
             why="ordered by mistake",
             committed=True,
+            let_stand=("model.irreversible",),
             task_queue=self.scenario.first.layout,
         )
+        self.provider.waived.update(step.name for step in saga.steps if step.kind == "irreversible")
         outcome: Outcome = "undone"
         self.provider.operator_undos[saga.name] = self.provider.append_log("an operator starts an undo")
         try:

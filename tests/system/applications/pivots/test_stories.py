@@ -155,7 +155,9 @@ async def test_payout_run_of_fifty_outlasts_failed_sellers_a_killed_worker_and_a
         assert "resume" not in await story.wait_for_advice("keep", seller)
     assert_books(story, books)
     await story.follow("keep", kept)
-    await story.follow("undo", undone, code=3)  # the payout has no compensation
+    undo = (await story.wait_for_advice("undo", undone))["undo"]
+    await story.execute(undo, code=2)  # the payout has no compensation
+    await story.execute(f"{undo} --leave pay_seller", code=3)
     advice = await story.wait_for_advice("approve", approved)
     story.provider.closed.clear()
     await story.execute(advice["approve"])

@@ -224,7 +224,10 @@ class PivotOperator(Operator):
             return False
         self._note("undo")
         provider.operator_undos.setdefault(self._program.name, len(provider.log))
-        undo = UndoSagaInput(saga=saga, who="anna", why="returned", task_queue=layout)
+        provider.waived.update(step.name for step in self._program.steps if step.kind == "irreversible")
+        undo = UndoSagaInput(
+            saga=saga, who="anna", why="returned", let_stand=("model.irreversible",), task_queue=layout
+        )
         with suppress(WorkflowFailureError):  # a step may be left for its reconciliation
             await (await start_undo(self._client, undo, join=True)).result()
         return False
