@@ -105,8 +105,7 @@ async def list_resume_targets(
 class BulkResume(BulkRun[ResumeTarget]):
     """A saga keeps its turn until its call has ended, so the concurrency also bounds the load on the provider.
 
-    A changed request that its target did not show is skipped. A run without a prompt passes `announce` instead, which
-    shows each changed request just before it is sent.
+    A changed request that its target did not show is skipped.
     """
 
     def __init__(
@@ -117,7 +116,6 @@ class BulkResume(BulkRun[ResumeTarget]):
         who: str,
         note: str | None,
         sign: Callable[[Statement], Awaitable[Proof | None]] | None = None,
-        announce: Callable[[ResumeTarget, str], None] | None = None,
     ) -> None:
         super().__init__()
         self._server = server
@@ -125,15 +123,12 @@ class BulkResume(BulkRun[ResumeTarget]):
         self._who = who
         self._note = note
         self._sign = sign
-        self._announce = announce
 
     async def _send(self, target: ResumeTarget, *, is_repeat: bool = False) -> BulkResult[ResumeTarget]:
         if target.skipped_for:
             return BulkResult(target, "unresolved", f"Skipped, because {target.skipped_for}.")
         preview = await preview_resume(self._server, self._ledger, target.saga, target.step)
-        is_unseen = (
-            preview.actions and not self._announce and preview.changes.get(target.step) != target.changed_call
-        )
+        is_unseen = preview.actions and preview.changes.get(target.step) != target.changed_call
         if preview.refusal or preview.concerns or is_unseen:
             cause = ", because its request is not the one in the preview" if is_unseen else ""
             reasons = [
@@ -145,8 +140,6 @@ class BulkResume(BulkRun[ResumeTarget]):
         if not preview.actions:
             return BulkResult(target, "cleared", "already resumed")
         [action] = preview.actions
-        if preview.changed_calls and self._announce:
-            self._announce(target, preview.changed_calls[0])
         try:
             proof = await self._sign(action.build_statement(self._note)) if self._sign else None
             goes_on, message = await resume_and_watch(

@@ -27,10 +27,12 @@ from rescind._core.ledger._forward_sagas import ForwardSagas
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._results import OpenGate
 from rescind._core.protocol._formatting import format_command, format_step_summary
-from rescind._core.protocol._keys import parse_saga_id
+from rescind._core.protocol._keys import compute_request_checksum, parse_saga_id
 from rescind._core.protocol._report import SagaReport, StepReport
 from rescind._core.protocol._system_workflows import choose_operations_queue
+from rescind._core.reports._history_steps import Role, read_run
 from rescind._core.resume._workflow import ResumeSagaInput, ResumeSagaWorkflow
+from rescind._core.saga._registry import REQUEST_CHECKSUMS_QUERY
 from rescind._core.temporal_reads._workflow_status import describe_owner_workflow, describe_workflow
 from rescind._operator._connection import Server, recheck_unpolled_task_types
 from rescind._operator._errors import ExitCode, Stopped
@@ -66,7 +68,7 @@ class RequestChanged(Stopped):
 
 @dataclass(frozen=True, slots=True)
 class ChangedCall:
-    """A step's new arguments. `identity` is their digest, or their summary if the workflow has closed."""
+    """A step's new arguments. `identity` is their digest or checksum, or else their summary."""
 
     text: str = field(compare=False)
     identity: str | None
@@ -114,8 +116,8 @@ class ResumePreview:
     """What `resume` would do. Without `actions`, there is a `refusal`, or the saga already goes forward.
 
     `concerns` are those `lines` because of which an operator must look at this saga itself before it is resumed.
-    `changed_calls` are those that show a request that a deploy has changed. `changes` has each step's new arguments,
-    including those that the ledger does not know yet.
+    `changed_calls` are those that show a request that a deploy has changed, which a person must confirm. `changes` has
+    each step's new arguments, including those that the ledger does not know yet.
     """
 
     lines: list[str]
@@ -124,14 +126,6 @@ class ResumePreview:
     concerns: list[str] = field(default_factory=list[str])
     changed_calls: list[str] = field(default_factory=list[str])
     changes: dict[str, ChangedCall] = field(default_factory=dict[str, ChangedCall])
-
-    @property
-    def needs_approval(self) -> bool:
-        """Whether resuming would approve a request that a deploy has changed."""
-        requests = (action.subject for action in self.actions if isinstance(action.subject, OpenGate))
-        return bool(self.changed_calls) and any(
-            get_approval_details(each).get("needs_approval") for each in requests
-        )
 
 
 async def preview_resume(server: Server, ledger: Ledger, saga: str, only: str | None = None) -> ResumePreview:
@@ -242,15 +236,17 @@ async def _preview_calls(server: Server, ledger: Ledger, saga: str, only: str | 
             preview.actions.append(ResumeAction(saga, request))
             call = changed[step.step].text if step.step in changed else _format_arguments(request)
             preview.lines.append(f"{step.step} is called again with {call}. It failed with: {step.error}")
+            options = ("--step", step.step, "--digest", request.digest)
+            approve = format_command("rescind", "approve", strip_namespace(saga), options=options)
             if has_request_changed(request):
                 preview.changed_calls.append(preview.lines[-1])
             if get_approval_details(request).get("needs_approval"):
-                options = ("--step", step.step, "--digest", request.digest)
-                approve = format_command("rescind", "approve", strip_namespace(saga), options=options)
                 preview.concerns.append(
                     f"WARNING: resuming approves the changed request of {step.step}. That needs a prompt, or: {approve}"
                 )
                 preview.lines.append(preview.concerns[-1])
+            elif has_request_changed(request):
+                preview.lines.append(f"Without a prompt, only this sends the changed request: {approve}")
             undo = (
                 ". Unless its lookup now finds it complete, that part is compensated first" * step.has_effect
             )
@@ -307,17 +303,49 @@ async def _fetch_newer_call(server: Server, request: OpenGate) -> ChangedCall | 
 
 
 async def list_recomputed_calls(server: Server, ledger: Ledger, saga: str) -> dict[str, ChangedCall]:
-    """Like `list_changed_calls`, for a closed workflow. It has no request, so only step summaries are compared."""
-    try:
-        old = SagaReport.model_validate((view := await ledger.show(saga)) and view.report).steps
-    except (ValidationError, LedgerError):  # for example, a workflow that timed out has stored no report
-        return {}
-    new = await _query_steps(server, parse_saga_id(strip_namespace(saga)).workflow_id, saga)
-    return {
-        each.step: ChangedCall(f"arguments that have changed: {summary}", summary)
-        for each in old
+    """Like `list_changed_calls`, for a closed workflow, whose replay is compared with its history and its report.
+
+    The history lacks the request of a quick step, and a replay those of a keyed saga that has ended. The report has
+    only summaries, and a workflow that was terminated has stored none.
+    """
+    workflow_id = parse_saga_id(strip_namespace(saga)).workflow_id
+    new = await _query_steps(server, workflow_id, saga)
+    identities = {
+        each.step: summary
+        for each in await _read_reported_steps(ledger, saga)
         if (summary := new.get(each.step, each).summary) != each.summary
     }
+    identities |= await _compare_requests(server.client, workflow_id, strip_namespace(saga))
+    return {
+        step: ChangedCall(
+            f"arguments that have changed: {new[step].summary if step in new else step}", identity
+        )
+        for step, identity in identities.items()
+    }
+
+
+async def _read_reported_steps(ledger: Ledger, saga: str) -> list[StepReport]:
+    try:
+        return SagaReport.model_validate((view := await ledger.show(saga)) and view.report).steps
+    except (ValidationError, LedgerError):
+        return []
+
+
+async def _compare_requests(client: Client, workflow_id: str, saga: str) -> dict[str, str]:
+    """Return the new checksum of each request that a replay computes differently from how it was scheduled."""
+    handle = client.get_workflow_handle(workflow_id)
+    with suppress(Exception):  # a worker of 0.11.0 lacks the query, and a codec may raise anything
+        new: dict[str, str] = await handle.query(
+            REQUEST_CHECKSUMS_QUERY, saga, rpc_timeout=TIMINGS.caller_query_timeout
+        )
+        run = await read_run(client, workflow_id, (await handle.describe()).run_id)
+        old = {
+            activity.params["step"]: compute_request_checksum(activity.params["request"])
+            for activity in run.activities
+            if activity.saga == saga and activity.role is Role.FORWARD and "request" in activity.params
+        }
+        return {step: checksum for step, checksum in new.items() if old.get(step, checksum) != checksum}
+    return {}
 
 
 async def _query_steps(server: Server, workflow_id: str, saga: str) -> dict[str, StepReport]:
@@ -359,14 +387,22 @@ async def _preview_reset(
     changed = await list_recomputed_calls(server, ledger, saga)
     again = [
         f"{step.step} is called again, with the arguments that the deployed code computes."
-        + (f" A replay gives {changed[step.step].text}." if step.step in changed else "")
         + (f" It failed with: {step.error}" if step.error else "")
         for step in steps
         if step.progress in ("failed", "rejected", "was_held")
     ]
     summary = f"The workflow is reset, and runs the rest of its code. It does not repeat {kept} or any earlier step."
+    changed_calls = [
+        f"{step.step} would be sent with {changed[step.step].text}."
+        for step in steps
+        if step.step in changed and step.progress != "done"
+    ]
     return ResumePreview(
-        [*concerns, summary, *again], [ResumeAction(saga, request)], concerns=concerns, changes=changed
+        [*concerns, summary, *again, *changed_calls],
+        [ResumeAction(saga, request)],
+        concerns=concerns,
+        changed_calls=changed_calls,
+        changes=changed,
     )
 
 

@@ -1,6 +1,7 @@
 """Previews and runs a retry or a resume for a tool, a row of the start page or a selection from that row."""
 
 import asyncio
+import hashlib
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
@@ -55,9 +56,13 @@ class _Scope(BaseModel):
 
 
 class _BulkForm(_Scope):
-    """`until` is when the last step of the preview became unresolved. Later steps are left alone."""
+    """`until` is when the last step of the preview became unresolved. Later steps are left alone.
+
+    `changes` is the digest of the changed requests that the preview has shown, if any.
+    """
 
     until: AwareDatetime
+    changes: str | None = None
     who: OperatorName
     note: OperatorNote | None = None
 
@@ -94,7 +99,9 @@ class _BulkPages(Generic[TargetT]):
             refused=sum(isinstance(target, RetryTarget) and target.is_refused for target in skipped),
             with_refused=self._build_url(visit, scope.model_copy(update={"includes_refused": True})),
             errors=count_errors(targets)[:_MAX_ERRORS],
-            action=self._build_url(visit, scope, until=until and until.isoformat()),
+            action=self._build_url(
+                visit, scope, until=until and until.isoformat(), changes=_hash_changes(targets)
+            ),
             can_send=self._can_send(visit),
             commands=self._list_commands(scope, targets),
         )
@@ -128,6 +135,8 @@ class _BulkPages(Generic[TargetT]):
             return visit.redirect(
                 remaining, "These steps were already resolved, or have changed. Nothing was sent."
             )
+        if _hash_changes(targets) not in (None, form.changes):
+            return visit.redirect(remaining, "A request has changed since the preview. Nothing was sent.")
         server = await visit.backend.connect()
         ledger = await visit.backend.open_ledger()
         bulk = self.create_run(server, ledger, who=form.who, note=form.note)
@@ -203,6 +212,16 @@ RESUME: _BulkPages[ResumeTarget] = _BulkPages(
     format_title=lambda tool, _: f"Resume {format_tool_name(tool)}",
     describe=lambda targets: f"This calls {format_count(len(targets), 'step')} again, a few at a time.",
 )
+
+
+def _hash_changes(targets: Sequence[object]) -> str | None:
+    """Return a digest of the requests that a deploy has changed, or None if there is none."""
+    changes = sorted(
+        ascii((target.saga, target.step, target.changed_call.identity))
+        for target in targets
+        if isinstance(target, ResumeTarget) and target.changed_call
+    )
+    return hashlib.sha256("".join(changes).encode()).hexdigest()[:32] if changes else None
 
 
 async def _stream_page(

@@ -128,7 +128,11 @@ def compute_fingerprint(subject: OpenGate | OpenEffect | LockEntry | SagaUndoPre
             for action in subject.actions
         ]
         # For example, a hold has come and expired, and its warning is new.
-        facts = (requests, len(subject.lines))
+        facts = (
+            requests,
+            len(subject.lines),
+            {step: call.identity for step, call in subject.changes.items()},
+        )
     else:
         steps = [
             (step.step, step.state, bool(step.left), step.stays, step.conflict) for step in subject.steps

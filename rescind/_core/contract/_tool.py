@@ -198,6 +198,7 @@ class Tool(
         version: The schema version of the request and result. Increase it when stored steps would be misread.
         upgrade: `(version, stored) -> stored`. Converts a step of an earlier `version`, given as a dict with the JSON
             values `request`, `result` and `before`; the last two may be None. Without it, such a step is escalated.
+            A call that was scheduled for another version runs only if this leaves its request unchanged.
             A renamed required parameter of an `undoable` activity needs no upgrade, because it is matched by
             position.
         retriable: Retry this tool until it succeeds, as a step that follows an irreversible one should.

@@ -1,6 +1,7 @@
 """Saga IDs, effect keys, idempotency keys, digests and queue names. All are stored, so they must not change."""
 
 import hashlib
+import json
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -134,6 +135,11 @@ def provider_key(key: str) -> str:
 def provider_undo_key(key: str) -> str:
     """Hash an effect's key to the idempotency key of its compensation."""
     return provider_key(f"{key}/undo")
+
+
+def compute_request_checksum(request: JsonValue) -> str:
+    """Hash a request, whatever the order of its fields, to see whether a replay computes the one in a history."""
+    return hashlib.sha256(json.dumps(request, sort_keys=True).encode()).hexdigest()
 
 
 def approval_digest(tool: str, request: JsonValue, key: str) -> str:

@@ -2,6 +2,10 @@
 
 A worker neither drops a field that it does not know, nor invents a missing one: `currency="JPY"` must not be charged in
 euros. It leaves such a call to another worker, so that a rolling deploy which adds the field fails no saga.
+
+The same holds for a call of another `version`, whose 50 dollars must not be charged as 50 cents. It runs only if
+`upgrade` leaves its request unchanged, as when the version rose for the result. The converted request is not sent
+instead, because the approval, the locks and the ledger's digest are those of the scheduled one.
 """
 
 import math
@@ -17,9 +21,15 @@ from rescind._core.contract._models import Call
 from rescind._core.contract._tool import AnyTool
 from rescind._core.protocol._payloads import ForwardInput
 from rescind._core.worker._attempt import mark_attempt_uncounted
+from rescind._core.worker._failures import contract_broken_error
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind._core.worker._step_notices import report_unreadable_call
-from rescind._core.worker._tool_values import build_call_from_input
+from rescind._core.worker._tool_values import (
+    StoredStep,
+    UnreadableStepError,
+    build_call_from_input,
+    upgrade_step,
+)
 
 _ALERT_ATTEMPT = 24
 _LAST_ATTEMPT = 48
@@ -30,14 +40,17 @@ _MISSING_FIELD_ERRORS = {"missing", "missing_argument"}
 
 
 async def read_scheduled_call(tool: AnyTool, runtime: WorkerRuntime, params: ForwardInput) -> Call[Any]:
-    """Like `build_call_from_input`, but retry a request with other fields, within the call's own maximum attempts."""
+    """Like `build_call_from_input`, but retry a request with other fields or of another version."""
+    would_misread = _would_misread(tool, params)
     try:
+        if would_misread:
+            raise _build_version_error(tool, params)
         return build_call_from_input(tool, params)
     except ApplicationError as error:
         attempt = activity.info().attempt
         # A step has a record only if a worker could read its request, so the code has changed since.
         recorded = await runtime.ledger.fetch_step(runtime.effect_address(params)) if attempt > 1 else None
-        if not (recorded or _is_from_other_version(tool, params, error.__context__)):
+        if not (would_misread or recorded or _is_from_other_version(tool, params, error.__context__)):
             raise
         is_last = attempt >= (params.tries or math.inf)
         unreadable_attempts = max(1, attempt - recorded.tries) if recorded else attempt
@@ -51,6 +64,27 @@ async def read_scheduled_call(tool: AnyTool, runtime: WorkerRuntime, params: For
         raise ApplicationError(
             error.message, *error.details, type=error.type, next_retry_delay=delay
         ) from None
+
+
+def _would_misread(tool: AnyTool, params: ForwardInput) -> bool:
+    """Return whether the call is of another version, and no `upgrade` shows that its request means the same."""
+    if params.version in (0, tool.version):  # 0 means that it was not recorded
+        return False
+    try:
+        upgraded = upgrade_step(
+            tool, StoredStep(key=params.key, version=params.version, request=params.request)
+        )
+    except UnreadableStepError:
+        return True
+    return upgraded.request != params.request
+
+
+def _build_version_error(tool: AnyTool, params: ForwardInput) -> ApplicationError:
+    message = (
+        f"{tool.name}: the call was scheduled for version {params.version}, and this worker has version "
+        f"{tool.version}; the tool was not called. Run a worker of version {params.version} until such calls have ended"
+    )
+    return contract_broken_error(message, state=None)
 
 
 def _is_from_other_version(tool: AnyTool, params: ForwardInput, error: BaseException | None) -> bool:

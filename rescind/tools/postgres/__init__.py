@@ -100,7 +100,7 @@ Restored data is not recognized in a table that is too large to scan, or for a m
 
 **Grades.** The undo is graded `exact` only if you set `restores="exact"`. It is at best `equivalent` if columns changed
 order, a sequence advanced or a materialized view was refreshed. It is `unverified` after a large table, converted later
-writes, a generated default in later rows, or a rare kind of object such as an operator or a role.
+writes, or a rare kind of object such as an operator or a role.
 
 **Enum values.** If `down` uses an enum value that `up` adds, PostgreSQL cannot run `down` before the commit. The
 migration is committed with an untested `down`, and `restores="exact"` is not enforced. It waits for approval if `up`
@@ -111,8 +111,7 @@ earlier migration.
 **Concurrency.** Reading the schema can wait for DDL on any table, so concurrent migrations may need several attempts.
 Writing the marker is DDL and fires the database's event triggers, except those that the migration itself installs.
 
-**Limitations.** If an added column has a generated default such as `now()`, the undo drops its values in later rows,
-even those that a client set. Changes to foreign tables, large objects and rows that the role cannot read need approval.
+**Limitations.** Changes to foreign tables, large objects and rows that the role cannot read need approval.
 Unrelated writes can cause a conflict if a table has no unique key, or if `down` removes over 10,000 values from a
 column. If scanned tables grow to three times the limit on rows, an undo that changes values is a conflict until the
 limit is raised. An `up` that ends by removing all that it created is rejected, because it may contain a down section

@@ -103,18 +103,6 @@ def find_present(table: Table, column: str, footprint: Footprint, *, by_key: boo
     return [entry >> shift in present for entry in footprint.decode_entries()]
 
 
-def has_new_generated_values(diff: TableDiff, expected: Footprints) -> bool:
-    """Return whether later rows lost values that either a client or a default such as `now()` wrote."""
-    if all(column.default is not None for column in diff.dropped.values()):
-        return False
-    for column, _, entries in _iter_entries(diff):
-        if column in diff.dropped and diff.dropped[column].default is None:
-            recorded = expected.get(diff.source.name, {}).get(column) or _build_footprint([])
-            if recorded.entries is not None and find_surplus(entries, recorded.decode_entries()):
-                return True
-    return False
-
-
 def find_unexpected_changes(diffs: list[TableDiff], expected: Footprints) -> list[UnexpectedChange]:
     """Return the missing rows and values that the recorded footprints do not account for."""
     changes: list[UnexpectedChange] = []
@@ -151,9 +139,7 @@ def _find_edited_rows(
     # This also finds a value that was set back to the default, and so has no entry.
     changed_keys = {recorded[position] >> _VALUE_BITS for position in find_surplus(recorded, entries)}
     edited = [row for row, key in enumerate(_hash_keys(diff)) if key in changed_keys]
-    has_key = any(other.is_key and other.name != column for other in diff.source.columns)
-    if diff.dropped[column].default is None and (has_key or not changed_keys):
-        return edited  # the surplus is what the server generated for new rows
+    # A later row's value counts even if a default such as `now()` wrote it, because nothing can generate it again.
     return sorted({*edited, *surplus})
 
 

@@ -11,7 +11,6 @@ from rescind.tools.postgres._footprint import (
     Footprints,
     count_recorded,
     find_unexpected_changes,
-    has_new_generated_values,
     has_surviving_rows,
     record_footprints,
 )
@@ -296,8 +295,6 @@ class MigrationUndo:
         ]
         for diff in effect.removed:
             name = diff.source.name
-            if has_new_generated_values(diff, self.trial.removed):
-                names.append(f"the values that later rows of {name} had in the dropped columns")
             if diff.target and (diff.target.name in unequal or name not in self.trial.checksums_after):
                 deleted = record_footprints([diff]).get(name, {}).get(WHOLE_ROWS)
                 names += [name] if deleted != self.trial.removed.get(name, {}).get(WHOLE_ROWS) else []

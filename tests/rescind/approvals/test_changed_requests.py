@@ -1,7 +1,6 @@
 """A deploy changes a request. The worker has no cache, so editing `Order.text` deploys new code for the next task."""
 
 import asyncio
-import json
 from datetime import timedelta
 
 import pytest
@@ -256,10 +255,10 @@ async def test_resume_shows_and_uses_a_corrected_argument(any_order, is_bulk):
     await order.deploy()
     assert "text=new" in (await order.run("resume", "--dry-run")).out
     target = ["--tool", "file_bill"] if is_bulk else [order.handle.id]
-    result = await asyncio.to_thread(invoke, rescind, "resume", *target, "--yes", "--json")
-    assert (result.code, '"text":"new"' in result.err, bool(json.loads(result.out))) == (0, True, True), (
-        result
-    )
+    result = await asyncio.to_thread(invoke, rescind, "resume", *target, "--yes")
+    assert (result.code, order.books) == (3 if is_bulk else 2, ["mail old"]), result
+    result = await asyncio.to_thread(invoke, rescind, "resume", *target, stdin="y\n", is_terminal=True)
+    assert (result.code, '"text":"new"' in result.out) == (0, True), result
     assert await order.finish() == (None, ["mail old", "file new"])
 
 
@@ -277,15 +276,28 @@ async def test_bulk_resume_shows_a_changed_request_before_it_asks(order):
 @pytest.mark.parametrize("previewed", ["old", "other"])
 async def test_request_that_changes_after_the_bulk_preview_is_not_sent_unseen(order, previewed):
     await order.start(mail_bill, file_bill, pivot=mail_bill, approved=[mail_bill, file_bill])
-    saga, server, shown = (await order.wait()).saga, Server(order.app.client, "test"), []
+    saga, server = (await order.wait()).saga, Server(order.app.client, "test")
     await order.deploy(previewed)
     targets = await list_resume_targets(server, order.ledger, saga.partition("/")[0], "activity.file_bill")
     targets = [each for each in targets if each.saga == saga]
     await order.deploy()
-    for announce, outcome in [(None, "unresolved"), (lambda *_: shown.append([*order.books]), "cleared")]:
-        bulk = BulkResume(server, order.ledger, who="anna", note=None, announce=announce)
-        assert [each.outcome async for each in bulk.run(targets)] == [outcome]
-    assert (shown, order.books) == ([["mail old"]], ["mail old", "file new"])
+    bulk = BulkResume(server, order.ledger, who="anna", note=None)
+    assert ([each.outcome async for each in bulk.run(targets)], order.books) == (["unresolved"], ["mail old"])
+    await order.run("resume", answer="y\ny\n")  # the other tests share this ledger
+    assert await order.finish() == (None, ["mail old", "file new"])
+
+
+@pytest.mark.parametrize("stop", ["reject", "terminate"])
+async def test_script_resumes_no_stopped_workflow_with_a_changed_request(order, stop):
+    await order.start(mail_bill, file_bill, pivot=mail_bill, approved=[mail_bill, file_bill])
+    await order.wait()
+    await (order.run("reject", "--note", "later") if stop == "reject" else order.handle.terminate())
+    await asyncio.wait([asyncio.ensure_future(order.finish())])
+    await order.deploy()
+    result = await order.run("resume", "--yes")
+    assert (result.code, "text=new" in result.out, order.books) == (2, True, ["mail old"]), result
+    await order.run("resume", answer="y\n")
+    assert await order.finish() == (None, ["mail old", "file new"])
 
 
 @pytest.mark.release
@@ -319,7 +331,7 @@ async def test_reset_uses_a_corrected_argument_without_repeating_the_pivot(order
     for _ in range(failed_resets):
         await Sagas(order.app.client, order.ledger, "").reset_to(order.handle, 4)
         assert await order.finish() == ("UndoIncomplete", ["mail old"])
-    result = await order.run("resume", "--yes")
+    result = await order.run("resume", answer="y\n")
     assert (result.code, "WARNING" in result.out) == (0, False), result
     assert await order.finish() == (None, ["mail old", "file new"])
 

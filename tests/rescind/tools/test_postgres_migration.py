@@ -455,13 +455,15 @@ async def test_undo_that_would_delete_later_data_raises_conflict(
 
 
 async def test_columns_that_fill_themselves(database: str) -> None:
-    """A time or a number that the server gives to new rows goes with its column, but a client may have set it."""
+    """A time or a number that the server gives to new rows cannot be generated again, so it is data."""
     before = snapshot(database)
     up = "ALTER TABLE orders ADD at timestamptz DEFAULT now(), ADD number int GENERATED ALWAYS AS IDENTITY"
     result = await migrate(made := call(up, "ALTER TABLE orders DROP at, DROP number", restores="exact"))
     run(database, "INSERT INTO orders VALUES (3, 'rice')")
-    assert (await migrate_back(receipt(made, result))).grade is Grade.UNVERIFIED
+    with pytest.raises(Conflict):
+        await migrate_back(receipt(made, result))
     run(database, "DELETE FROM orders WHERE id = 3")
+    await migrate_back(receipt(made, result))
     assert snapshot(database) == before
 
 

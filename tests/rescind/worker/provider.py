@@ -357,6 +357,7 @@ SHORTHANDS = {
     "rejects_sdk": {"rejected": [TrackerError, RpcError]},
     "refuses_sdk": {"refused": ["TrackerError"]},
     "fails_if_empty": {"failed_if": lambda payment: not payment},
+    "upgrade_request": {"upgrade": lambda _, stored: {"request": stored["request"] | {"order": "upgraded"}}},
     "http": {"classify_error": http.proves},
     "aws": {"classify_error": aws.proves},
 }

@@ -1,0 +1,36 @@
+"""A migration's undo drops no value that a default has generated since."""
+
+from contextlib import nullcontext
+
+import pytest
+
+from rescind import Call, Receipt
+from rescind.evidence import Conflict
+from rescind.tools.postgres.migration import Migrate, migrate, migrate_back
+from tests.rescind.tools.postgres_fixtures import database, run, server
+
+__all__ = ["database", "server"]
+
+
+@pytest.mark.parametrize(
+    ("column", "later", "is_conflict"),
+    [
+        ("uuid DEFAULT gen_random_uuid()", "INSERT INTO t VALUES (3)", True),
+        ("timestamptz DEFAULT now()", "INSERT INTO t VALUES (3, '2031-05-01')", True),
+        ("uuid DEFAULT gen_random_uuid()", "DELETE FROM t WHERE id = 2", False),
+        ("int DEFAULT 7", "INSERT INTO t VALUES (3)", False),
+    ],
+)
+async def test_generated_value_of_a_later_row_is_a_conflict(
+    database: str, column: str, later: str, is_conflict: bool
+) -> None:
+    run(database, "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1), (2)")
+    up, down = f"ALTER TABLE t ADD added {column}", "ALTER TABLE t DROP added"
+    call = Call(request=Migrate(database="app", name="m", up=up, down=down), key="k", undo_key="k-undo")
+    receipt = Receipt(call=call, result=await migrate(call))
+    run(database, later)
+
+    with pytest.raises(Conflict) if is_conflict else nullcontext():
+        await migrate_back(receipt)
+
+    assert len(run(database, "TABLE t")[0]) == (2 if is_conflict else 1)
