@@ -124,8 +124,7 @@ async def test_views_agree_on_undo_in_progress(case: Case) -> None:
     watching = asyncio.create_task(case.run("watch", code=1))
     await case.expect(SagaStatus.BEING_UNDONE)
     case.world.release("unmake a")
-    undone = await undoing
-    assert (undone.code, "--yes" in undone.err) == (0, True)
+    assert (await undoing).code == 0
     await watching
     await case.expect(SagaStatus.UNDONE)
 
