@@ -151,7 +151,7 @@ class Order:
                 )
                 await get_outcome(handle)
             case "undo":
-                await run_command(move, self.id, "--yes", "--leave", "pay_out", "--note", "returned")
+                await run_command(move, self.id, "--yes", "--note", "returned")
             case _:
                 await run_command(move, self.id, "take_money#1", "--note", "checked")
                 if move == "retry":

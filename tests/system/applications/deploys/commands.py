@@ -11,10 +11,11 @@ from tests.support.commands import LONG_DEADLINES, invoke
 
 
 class CommandHandler(StreamRequestHandler):
-    """Reads a command's words, and writes its exit code and output."""
+    """Reads a command's words and any answers that are typed on a terminal, and writes its exit code and output."""
 
     def handle(self) -> None:
-        result = invoke(app, *json.loads(self.rfile.readline()))
+        words, answers = json.loads(self.rfile.readline())
+        result = invoke(app, *words, stdin=answers, is_terminal=bool(answers))
         self.wfile.write(json.dumps([result.code, result.out, result.err]).encode())
 
 

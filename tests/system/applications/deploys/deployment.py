@@ -102,10 +102,10 @@ class Deployment(AsyncExitStack):
         await self.enter_async_context(process)
         self._port = int((await process.line(r"^listening on (\d+)\n", WAIT_SECONDS))[1])
 
-    async def run_command(self, words: Sequence[str]) -> CommandResult:
+    async def run_command(self, words: Sequence[str], answers: str) -> CommandResult:
         reader, writer = await asyncio.open_connection("127.0.0.1", self._port)
         with closing(writer):
-            writer.write(f"{json.dumps(words)}\n".encode())
+            writer.write(f"{json.dumps([words, answers])}\n".encode())
             return CommandResult(*json.loads(await reader.read()))
 
     async def replay(self, version: Version) -> set[str]:

@@ -14,6 +14,7 @@ from rescind._core.ledger._operator_calls import OpenEffect
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._results import OpenGate
 from rescind._core.protocol._system_workflows import RETRY_NOW_SIGNAL, reconciliation_id
+from rescind._operator._errors import ExitCode
 from rescind.recovery import SWEEP_ID
 from tests.support.forked import CommandResult
 from tests.system.applications.deploys.cells import Cell
@@ -159,8 +160,11 @@ class Order:
             overlap=ScheduleOverlapPolicy.BUFFER_ONE
         )
 
-    async def run(self, *words: str, codes: tuple[int, ...] | None = (0,)) -> CommandResult:
-        result = await self.deployment.run_command(words)
+    async def run(
+        self, *words: str, codes: tuple[int, ...] | None = (0,), answers: str = ""
+    ) -> CommandResult:
+        """Run a command as a script does, or with `answers` on a terminal."""
+        result = await self.deployment.run_command(words, answers)
         self.log.append(f"$ rescind {' '.join(words)}\n{result.out}{result.err}[exit {result.code}]")
         if codes and result.code not in codes:
             raise CommandFailed(words[0])
@@ -198,10 +202,15 @@ class Order:
         await self.wait_for_end()
 
     async def try_to_resume(self) -> bool:
-        return not (await self.run("resume", self.id, "--yes", codes=None)).code
+        """Resume with `--yes`. If that shows a changed request and refuses to send it, confirm it at the prompt."""
+        result = await self.run("resume", self.id, "--yes", codes=None)
+        if result.code == ExitCode.BAD_INPUT and "arguments that have changed" in result.out:
+            # The command asks a second time if the request changes again.
+            result = await self.run("resume", self.id, codes=None, answers="y\ny\n")
+        return not result.code
 
     async def resume(self) -> None:
-        """Resume the saga. The first command may only show that the request has changed."""
+        """Resume the saga. The first attempt may only show that the request has changed."""
         for _ in range(self._count_attempts()):
             if await self.try_to_resume() and not await self._waits_again("5"):
                 return
@@ -234,7 +243,7 @@ class Order:
 
     async def retry(self) -> None:
         for step in await self.list_unresolved():
-            await self.run("retry", *step, codes=None)
+            await self.run("retry", *step, "--yes", codes=None)
 
     async def retry_automatically(self) -> None:
         """Bring the reconciliation's next retry forward, and wait for its outcome."""
