@@ -1,4 +1,4 @@
-# Requires GNU make 3.81 or newer, git, and Python 3.11 or newer with its venv module.
+# Requires GNU make 3.81 or newer, git, and Python 3.15 or newer with its venv module.
 VENV := .venv
 BIN := $(VENV)/bin
 APP_INSTALLED := $(VENV)/.runs
@@ -125,20 +125,20 @@ servers: $(APP_INSTALLED)
 # --no-compile halves the installation time; only about a tenth of the modules are ever imported.
 $(APP_INSTALLED): pyproject.toml constraints.txt
 	@chosen=; old=; bare=; \
-	for python in $(if $(PYTHON),"$(PYTHON)",python3.13 python3.12 python3.11 python3.14 python3.15 python3); do \
+	for python in $(if $(PYTHON),"$(PYTHON)",python3.15 python3); do \
 	  "$$python" -c '' 2>/dev/null || continue; \
-	  "$$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { old="$$python"; continue; }; \
+	  "$$python" -c 'import sys; sys.exit(sys.version_info < (3, 15))' || { old="$$python"; continue; }; \
 	  "$$python" -c 'import ensurepip, venv' 2>/dev/null || { bare="$$python"; continue; }; \
 	  chosen="$$python"; break; \
 	done; \
 	if [ -z "$$chosen" ]; then \
 	  echo "No usable Python was found$(if $(PYTHON), as $(PYTHON),). Nothing was installed." >&2; \
-	  [ -z "$$old" ] || echo "$$old is $$("$$old" -V 2>&1): Python 3.11 or newer is needed." >&2; \
+	  [ -z "$$old" ] || echo "$$old is $$("$$old" -V 2>&1): Python 3.15 or newer is needed." >&2; \
 	  [ -z "$$bare" ] || echo "$$bare lacks its venv module (Debian and Ubuntu: apt install python3-venv)." >&2; \
-	  echo "Install Python 3.11 or newer, or select one: make $(MAKECMDGOALS) PYTHON=/path/to/python3" >&2; \
+	  echo "Install Python 3.15 or newer, or select one: make $(MAKECMDGOALS) PYTHON=/path/to/python3" >&2; \
 	  exit 1; \
 	fi; \
-	if $(BIN)/python -c 'import sys, pip; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then :; else \
+	if $(BIN)/python -c 'import sys, pip; sys.exit(sys.version_info < (3, 15))' 2>/dev/null; then :; else \
 	  echo "Creating $(VENV) with $$chosen ($$("$$chosen" -V 2>&1))"; \
 	  "$$chosen" -m venv --clear $(VENV) || exit 1; \
 	fi

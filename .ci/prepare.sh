@@ -1,5 +1,6 @@
 # shellcheck shell=bash
 # Sourced by the other scripts. Installs and starts what the tests need on Debian, and makes a skipped test fail.
+# Python 3.15 and Node.js 26 must be on the PATH, because Debian packages neither.
 
 as_root() { if [ "$(id -u)" = 0 ]; then "$@"; else sudo -n "$@"; fi; }
 
@@ -21,8 +22,6 @@ install_packages() {
   compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || missing+=(postgresql)
   [ -x /usr/sbin/pgbouncer ] || missing+=(pgbouncer)
   command -v promtool >/dev/null || missing+=(prometheus)
-  command -v npm >/dev/null || missing+=(nodejs npm)
-  [ ! -x /usr/bin/python3 ] || /usr/bin/python3 -c 'import ensurepip' 2>/dev/null || missing+=(python3-venv)
   if [ "${is_release_check:-}" ]; then
     # For the field trial and the counts.
     command -v redis-server >/dev/null || missing+=(redis-server)
@@ -76,6 +75,4 @@ stop_docker() {
 
 install_packages
 start_docker
-# Prefer Debian's Python: its optimized build is about a fifth faster than a default source build.
-if /usr/bin/python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then export PYTHON=/usr/bin/python3; fi
 export RESCIND_NOTHING_SKIPPED=1

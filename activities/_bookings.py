@@ -1,9 +1,7 @@
 """Client shared by the flight and hotel steps, which books, looks up and cancels."""
 
-from __future__ import annotations
-
 from datetime import date
-from typing import Annotated, Literal, TypeAlias, TypeVar
+from typing import Annotated, Literal, TypeAlias
 from urllib.parse import quote
 
 import httpx
@@ -15,8 +13,6 @@ from rescind import Request, Restoration, Result, WhenNew
 from rescind.evidence import REFUSED, Conflict, Evidence
 from rescind.evidence.http import proves
 from rescind.tools.money import format_amount
-
-ResultT = TypeVar("ResultT", bound=Result)
 
 _HTTP_CONFLICT, _HTTP_GONE = 409, 410
 
@@ -44,7 +40,7 @@ class BookingResponse(BaseModel):
     price: int
     currency: str
 
-    def to_result(self, model: type[ResultT], **requested: str) -> ResultT:
+    def to_result[ResultT: Result](self, model: type[ResultT], **requested: str) -> ResultT:
         """Return a step's result, with this booking's reference and price and the given fields."""
         booked = {"booking": self.reference, "price": self.price, "currency": self.currency}
         return model.model_validate(booked | requested)

@@ -1,11 +1,9 @@
 """JSON-over-HTTP requests with time and size limits. Errors include the provider's message."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TypeVar, cast
+from typing import cast
 
 import httpx
 from pydantic import BaseModel, JsonValue, ValidationError
@@ -16,8 +14,6 @@ from rescind import time_left
 from rescind.tools._http import get_httpx_verify_option
 from rescind.tools._system_names import format_address
 from rescind.tools._urls import is_loopback
-
-ModelT = TypeVar("ModelT", bound=BaseModel)
 
 _CONNECT_TIMEOUT_SECONDS = 2.0
 _MAX_RESPONSE_BYTES = 8 << 20
@@ -39,7 +35,7 @@ class ProviderResponse:
     content: bytes
     provider: str
 
-    def parse_as(self, model: type[ModelT]) -> ModelT:
+    def parse_as[ModelT: BaseModel](self, model: type[ModelT]) -> ModelT:
         """Parse the body as `model`. Raise `Unreadable` if validation fails."""
         try:
             return model.model_validate_json(self.content)

@@ -1,7 +1,5 @@
 """Chat and email notifications for operators and approvers: failure notices, alerts and requests for approval."""
 
-from __future__ import annotations
-
 from email.message import EmailMessage
 
 from aiosmtplib import SMTPException

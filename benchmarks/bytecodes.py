@@ -1,8 +1,5 @@
 """Counts the bytecodes that this process runs, by call stack. Code in C or Rust, such as Pydantic's, is not counted."""
 
-from __future__ import annotations
-
-import inspect
 import re
 import sys
 import threading
@@ -37,8 +34,6 @@ class BytecodeCounter:
     def __init__(self) -> None:
         self._is_counting = False
         self._roots: list[_Node] = []
-        if frame := inspect.currentframe():
-            frame.f_trace_opcodes = True  # Python 3.12 reports opcodes only if a frame has asked beforehand
         threading.settrace(self._trace_first_call)
 
     @contextmanager

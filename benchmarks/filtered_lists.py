@@ -146,7 +146,7 @@ def _take_median(readings: Sequence[Reading]) -> Reading:
     )
 
 
-def main(count: Annotated[int, typer.Argument(min=BASELINE + 1)] = 100_000) -> None:
+def main(count: Annotated[int, typer.Argument(ge=BASELINE + 1)] = 100_000) -> None:
     """Print a table, using a temporary PostgreSQL server. Exits with 1 if a list takes more than twice as long."""
     with TemporaryPostgres(tcp=True) as server:
         dsn = f"postgresql://postgres@127.0.0.1:{server.port}/postgres"

@@ -89,7 +89,7 @@ async def print_costs(postgres_pid: int, sagas: int, rounds: int) -> None:
             ]
         print(f"PostgreSQL {admin.info.server_version // 10_000}, {rounds} rounds of {sagas} sagas.\n")
     header = ["Saga", "Steps per CPU second", "Stored per step", "Logged per step"]
-    print_table(header, map(_build_row, loads, zip(*samples[1:], strict=True)))
+    print_table(header, map(_build_row, loads, zip(*samples[1:], strict=True), strict=True))
 
 
 def main() -> None:

@@ -3,8 +3,6 @@
 A rollback lasts from the scheduling of its first activity to the workflow's completion, by the server's clock.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging

@@ -1,7 +1,5 @@
 """The cost benchmark's workload on DBOS, which checkpoints each step in PostgreSQL."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager

@@ -30,16 +30,17 @@ def build_start_command(load_workflows: Callable[[], Iterable[type]]) -> Callabl
     """Return the command. It calls `load_workflows` only when it runs."""
 
     def start(
-        name: Annotated[str, typer.Argument(metavar="TYPE", help="Workflow type, such as BookTrip.")],
+        name: Annotated[str, typer.Argument(metavar="TYPE", description="Workflow type, such as BookTrip.")],
         *,
         texts: Annotated[
-            list[str] | None, typer.Option("--input", metavar="JSON", help="The workflow's input.")
+            list[str] | None, typer.Option("--input", metavar="JSON", description="The workflow's input.")
         ] = None,
         files: Annotated[
-            list[Path] | None, typer.Option("--file", help="JSON or YAML file with the input; - is stdin.")
+            list[Path] | None,
+            typer.Option("--file", description="JSON or YAML file with the input; - is stdin."),
         ] = None,
         workflow_id: Annotated[
-            str | None, typer.Option(help="Workflow ID. Default: TYPE and a hash of the input.")
+            str | None, typer.Option(description="Workflow ID. Default: TYPE and a hash of the input.")
         ] = None,
         task_queue: TaskQueueOption = "rescind",
         again: Again = False,

@@ -38,28 +38,35 @@ def add_command(app: typer.Typer, action: Callable[[WorkerFlags], None]) -> Call
         *,
         embedded: Annotated[
             bool,
-            typer.Option("--embedded", help="Start local servers and fake services, and use only those."),
+            typer.Option(
+                "--embedded", description="Start local servers and fake services, and use only those."
+            ),
         ] = False,
-        task_queue: Annotated[str, typer.Option(help="The task queue to poll.")] = "rescind",
+        task_queue: Annotated[str, typer.Option(description="The task queue to poll.")] = "rescind",
         directory: Annotated[
-            Path, typer.Option(envvar="RESCIND_DIRECTORY", help="Data directory of the local services.")
+            Path,
+            typer.Option(envvar="RESCIND_DIRECTORY", description="Data directory of the local services."),
         ] = DEFAULT_DIRECTORY,
         quick_steps: Annotated[
             bool,
             typer.Option(
                 "--quick-steps",
                 envvar="RESCIND_QUICK_STEPS",
-                help="Run quick tools as local activities. Enable only once all workers run this version.",
+                description="Run quick tools as local activities. Enable only once all workers run this version.",
             ),
         ] = False,
         ui_port: Annotated[
             int | None,
-            typer.Option(help="Web UI port with --embedded; 0 picks a free port. Default: 8233 if free."),
+            typer.Option(
+                description="Web UI port with --embedded; 0 picks a free port. Default: 8233 if free."
+            ),
         ] = None,
         metrics: Annotated[
             str | None,
             typer.Option(
-                envvar="RESCIND_METRICS", metavar="IP:PORT", help="Serve Prometheus metrics on this address."
+                envvar="RESCIND_METRICS",
+                metavar="IP:PORT",
+                description="Serve Prometheus metrics on this address.",
             ),
         ] = None,
     ) -> None:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from enum import StrEnum
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, TypeVar
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 from pydantic import BaseModel, JsonValue
@@ -33,7 +33,6 @@ if TYPE_CHECKING:
 else:  # Typer evaluates every annotation, and the workflows are too slow to import for each command.
     EnvironmentInput = OrderInput = TripInput = BaseModel
 
-InputT = TypeVar("InputT", bound=BaseModel)
 
 IRREVERSIBLE_TOOL = "chat.notify"
 
@@ -57,12 +56,12 @@ _TRIP_FLAGS = {
     "blind_hotels.nights": "--nights",
 }
 
-TaskQueueOption = Annotated[str, typer.Option(help="The task queue that the workers poll.")]
+TaskQueueOption = Annotated[str, typer.Option(description="The task queue that the workers poll.")]
 InputFileOption = Annotated[
-    Path | None, typer.Option(help="JSON or YAML input to use instead of options; - is stdin.")
+    Path | None, typer.Option(description="JSON or YAML input to use instead of options; - is stdin.")
 ]
 WorkflowIdOption = Annotated[
-    str | None, typer.Option(help="Workflow ID. Default: COMMAND-NAME, such as provision-blue.")
+    str | None, typer.Option(description="Workflow ID. Default: COMMAND-NAME, such as provision-blue.")
 ]
 
 
@@ -97,24 +96,26 @@ class WorkflowOptions:
 def parse_provision_flags(
     context: typer.Context,
     *,
-    name: Annotated[str | None, typer.Option(help="Environment name. Other defaults derive from it.")] = None,
+    name: Annotated[
+        str | None, typer.Option(description="Environment name. Other defaults derive from it.")
+    ] = None,
     file: InputFileOption = None,
-    remote: Annotated[str, typer.Option(help="Git remote, as configured on the worker.")] = "app",
-    branch: Annotated[str | None, typer.Option(help="Branch to create.")] = None,
-    from_ref: Annotated[str, typer.Option("--from", help="Git ref to branch from.")] = "main",
-    bucket: Annotated[str | None, typer.Option(help="Bucket to create.")] = None,
-    database: Annotated[str, typer.Option(help="Database, as configured on the worker.")] = "app",
-    up: Annotated[str | None, typer.Option(help="SQL that applies the migration.")] = None,
-    down: Annotated[str | None, typer.Option(help="SQL that reverts the migration.")] = None,
-    on: Annotated[Provider | None, typer.Option(help="Platform to deploy on.")] = None,
-    image: Annotated[str, typer.Option(help="Container image to deploy.")] = "rescind-demo:1",
-    network: Annotated[str, typer.Option(help="Docker network to attach to.")] = "bridge",
-    cluster: Annotated[str, typer.Option(help="ECS cluster to deploy to.")] = "default",
-    webhook: Annotated[str, typer.Option(help="Chat webhook, as configured on the worker.")] = "ops",
-    text: Annotated[str | None, typer.Option(help="Chat message to send.")] = None,
+    remote: Annotated[str, typer.Option(description="Git remote, as configured on the worker.")] = "app",
+    branch: Annotated[str | None, typer.Option(description="Branch to create.")] = None,
+    from_ref: Annotated[str, typer.Option("--from", description="Git ref to branch from.")] = "main",
+    bucket: Annotated[str | None, typer.Option(description="Bucket to create.")] = None,
+    database: Annotated[str, typer.Option(description="Database, as configured on the worker.")] = "app",
+    up: Annotated[str | None, typer.Option(description="SQL that applies the migration.")] = None,
+    down: Annotated[str | None, typer.Option(description="SQL that reverts the migration.")] = None,
+    on: Annotated[Provider | None, typer.Option(description="Platform to deploy on.")] = None,
+    image: Annotated[str, typer.Option(description="Container image to deploy.")] = "rescind-demo:1",
+    network: Annotated[str, typer.Option(description="Docker network to attach to.")] = "bridge",
+    cluster: Annotated[str, typer.Option(description="ECS cluster to deploy to.")] = "default",
+    webhook: Annotated[str, typer.Option(description="Chat webhook, as configured on the worker.")] = "ops",
+    text: Annotated[str | None, typer.Option(description="Chat message to send.")] = None,
     pre_approve: Annotated[
         list[str] | None,
-        typer.Option(help=f"Irreversible tool that may run without approval: {IRREVERSIBLE_TOOL}."),
+        typer.Option(description=f"Irreversible tool that may run without approval: {IRREVERSIBLE_TOOL}."),
     ] = None,
     workflow_id: WorkflowIdOption = None,
     task_queue: TaskQueueOption = "rescind",
@@ -152,14 +153,14 @@ def parse_provision_flags(
 def parse_order_flags(
     context: typer.Context,
     *,
-    order: Annotated[str | None, typer.Option(help="Order ID in the CRM.")] = None,
-    customer: Annotated[str | None, typer.Option(help="Stripe customer ID.")] = None,
-    email: Annotated[str | None, typer.Option(help="Recipient of the confirmation.")] = None,
+    order: Annotated[str | None, typer.Option(description="Order ID in the CRM.")] = None,
+    customer: Annotated[str | None, typer.Option(description="Stripe customer ID.")] = None,
+    email: Annotated[str | None, typer.Option(description="Recipient of the confirmation.")] = None,
     amount: Annotated[
-        str | None, typer.Option(help="Amount in minor units (4200) or with a currency ('42.00 EUR').")
+        str | None, typer.Option(description="Amount in minor units (4200) or with a currency ('42.00 EUR').")
     ] = None,
-    currency: Annotated[str | None, typer.Option(help="Stripe currency code. Default: eur.")] = None,
-    description: Annotated[str, typer.Option(help="Description of the purchase.")] = "Your order",
+    currency: Annotated[str | None, typer.Option(description="Stripe currency code. Default: eur.")] = None,
+    description: Annotated[str, typer.Option(description="Description of the purchase.")] = "Your order",
     file: InputFileOption = None,
     workflow_id: WorkflowIdOption = None,
     task_queue: TaskQueueOption = "rescind",
@@ -188,16 +189,19 @@ def parse_order_flags(
 def parse_trip_flags(
     context: typer.Context,
     *,
-    trip: Annotated[str | None, typer.Option(help="Your reference for the trip.")] = None,
-    email: Annotated[str | None, typer.Option(help="Recipient of the confirmation.")] = None,
-    traveller: Annotated[str | None, typer.Option(help="Name of the traveller.")] = None,
-    flight: Annotated[str | None, typer.Option(help="Flight number, such as LH123.")] = None,
-    day: Annotated[str | None, typer.Option(help="Flight and check-in date, such as 2099-01-10.")] = None,
-    hotel: Annotated[list[str] | None, typer.Option(help="Hotel to book. Repeatable.")] = None,
-    blind_hotel: Annotated[
-        list[str] | None, typer.Option(help="Hotel to book at the supplier without a lookup API. Repeatable.")
+    trip: Annotated[str | None, typer.Option(description="Your reference for the trip.")] = None,
+    email: Annotated[str | None, typer.Option(description="Recipient of the confirmation.")] = None,
+    traveller: Annotated[str | None, typer.Option(description="Name of the traveller.")] = None,
+    flight: Annotated[str | None, typer.Option(description="Flight number, such as LH123.")] = None,
+    day: Annotated[
+        str | None, typer.Option(description="Flight and check-in date, such as 2099-01-10.")
     ] = None,
-    nights: Annotated[int, typer.Option(help="Nights in each hotel.")] = 1,
+    hotel: Annotated[list[str] | None, typer.Option(description="Hotel to book. Repeatable.")] = None,
+    blind_hotel: Annotated[
+        list[str] | None,
+        typer.Option(description="Hotel to book at the supplier without a lookup API. Repeatable."),
+    ] = None,
+    nights: Annotated[int, typer.Option(description="Nights in each hotel.")] = 1,
     file: InputFileOption = None,
     workflow_id: WorkflowIdOption = None,
     task_queue: TaskQueueOption = "rescind",
@@ -224,7 +228,9 @@ def parse_trip_flags(
     return _add_options(params, summary, workflow_id or f"trip-{params.trip}", task_queue, again=again)
 
 
-def _validate_flags(data: JsonValue, model: type[InputT], flags: Mapping[str, str]) -> InputT:
+def _validate_flags[InputT: BaseModel](
+    data: JsonValue, model: type[InputT], flags: Mapping[str, str]
+) -> InputT:
     """Validate the input that flags describe. `flags` has the flag of each field's path, without list indexes."""
 
     def name_flag(match: re.Match[str]) -> str:
@@ -295,7 +301,7 @@ def _build_deployment(
     return {"service": {"service": name, "image": image, "cluster": cluster}}
 
 
-def _add_options(
+def _add_options[InputT: BaseModel](
     params: InputT, summary: str, workflow_id: str, task_queue: str, *, again: bool
 ) -> tuple[InputT, WorkflowOptions]:
     details = _format_input_markdown(params)

@@ -38,7 +38,7 @@ COMPARISON_TITLE = "Comparison: a hand-written saga and the same saga with Resci
 _MAX_PLAN_REQUESTS = 10  # the planner asks again if a name makes the plan invalid, and then reports why
 app = typer.Typer(add_completion=False, pretty_exceptions_enable=False)
 DirectoryOption = Annotated[
-    Path, typer.Option(envvar="RESCIND_DIRECTORY", help="Data directory of the local services.")
+    Path, typer.Option(envvar="RESCIND_DIRECTORY", description="Data directory of the local services.")
 ]
 DEFAULT_DIRECTORY = Path(".rescind")
 
@@ -48,8 +48,8 @@ def demo(
     context: typer.Context,
     *,
     directory: DirectoryOption = DEFAULT_DIRECTORY,
-    runs: Annotated[int | None, typer.Option(min=1, help="Run only the first N scenarios.")] = None,
-    every: Annotated[bool, typer.Option("--every", help="Run all other scenarios too.")] = False,
+    runs: Annotated[int | None, typer.Option(ge=1, description="Run only the first N scenarios.")] = None,
+    every: Annotated[bool, typer.Option("--every", description="Run all other scenarios too.")] = False,
 ) -> None:
     """Run the example sagas with injected failures, then compare Rescind with a hand-written saga."""
     if context.invoked_subcommand is not None:
@@ -65,7 +65,9 @@ def up(
     directory: DirectoryOption = DEFAULT_DIRECTORY,
     ui_port: Annotated[
         int | None,
-        typer.Option(help="Web UI port; 0 picks free ports for it and the console. Default: 8233 if free."),
+        typer.Option(
+            description="Web UI port; 0 picks free ports for it and the console. Default: 8233 if free."
+        ),
     ] = None,
 ) -> None:
     """Run the local services, a worker and the console on the demo's data until Ctrl-C."""
@@ -94,7 +96,7 @@ def schedule_fault(
     operation: str,
     fault: str,
     *,
-    calls: Annotated[int, typer.Option(min=1, help="How many calls get the fault.")] = 1,
+    calls: Annotated[int, typer.Option(ge=1, description="How many calls get the fault.")] = 1,
     directory: DirectoryOption = DEFAULT_DIRECTORY,
 ) -> None:
     """Make the next calls to a fake provider fail, for example `fault hotels.book drop_after`."""
@@ -109,9 +111,11 @@ def schedule_fault(
 
 @app.command("agent")
 def _run_agent(
-    name: Annotated[str, typer.Argument(help="Environment name. The workflow ID is agent-NAME.")],
+    name: Annotated[str, typer.Argument(description="Environment name. The workflow ID is agent-NAME.")],
     *,
-    image: Annotated[str, typer.Option(help=f"Image to deploy. {BROKEN_IMAGE} fails to start.")] = IMAGE,
+    image: Annotated[
+        str, typer.Option(description=f"Image to deploy. {BROKEN_IMAGE} fails to start.")
+    ] = IMAGE,
     directory: DirectoryOption = DEFAULT_DIRECTORY,
 ) -> None:
     """Run `starter.py agent` with a scripted model, which plans the five steps of an environment."""
@@ -131,7 +135,7 @@ def _run_agent(
 @app.command("graph")
 def _run_graph(
     name: Annotated[
-        str | None, typer.Argument(help="Environment name. Omit it to run only the worker.")
+        str | None, typer.Argument(description="Environment name. Omit it to run only the worker.")
     ] = None,
     *,
     directory: DirectoryOption = DEFAULT_DIRECTORY,

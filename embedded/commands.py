@@ -25,14 +25,17 @@ if TYPE_CHECKING:
     from mypy_boto3_s3.client import S3Client
 
 app = typer.Typer(
-    add_completion=False, no_args_is_help=True, help="Run local fakes of all external services."
+    add_completion=False, no_args_is_help=True, description="Run local fakes of all external services."
 )
 Folder = Annotated[
-    Path, typer.Option(envvar="RESCIND_DIRECTORY", help="Directory for service data and addresses.")
+    Path, typer.Option(envvar="RESCIND_DIRECTORY", description="Directory for service data and addresses.")
 ]
 DIRECTORY = Path(".rescind")
 Database = Annotated[
-    str, typer.Option(envvar="RESCIND_SANDBOX_DSN", show_envvar=True, help="DSN of the providers' database.")
+    str,
+    typer.Option(
+        envvar="RESCIND_SANDBOX_DSN", show_envvar=True, description="DSN of the providers' database."
+    ),
 ]
 
 
@@ -41,7 +44,7 @@ def up(
     directory: Folder = DIRECTORY,
     ui_port: Annotated[
         int | None,
-        typer.Option(help="Port of the Web UI; 0 picks a free port. [default: 8233 if it is free]"),
+        typer.Option(description="Port of the Web UI; 0 picks a free port. [default: 8233 if it is free]"),
     ] = None,
 ) -> None:
     """Run all fake services until Ctrl-C or SIGTERM."""
@@ -117,7 +120,7 @@ def take_file(bucket: str, name: str, directory: Folder = DIRECTORY) -> None:
 
 
 @contextmanager
-def _open_external_s3_client(directory: Path) -> Generator["S3Client"]:
+def _open_external_s3_client(directory: Path) -> Generator[S3Client]:
     """Yield an S3 client independent of the tools. Exit with 1 on an S3 or file error."""
     import boto3  # noqa: PLC0415 - no other command needs it
     from botocore.exceptions import ClientError  # noqa: PLC0415
@@ -159,8 +162,10 @@ def sandbox(
     database: Database,
     host: str = LOOPBACK,
     port: int = 8080,
-    mail_port: Annotated[int | None, typer.Option(help="Serve `mail` too, in the same process.")] = None,
-    stripe_port: Annotated[int | None, typer.Option(help="Serve `stripe` too.")] = None,
+    mail_port: Annotated[
+        int | None, typer.Option(description="Serve `mail` too, in the same process.")
+    ] = None,
+    stripe_port: Annotated[int | None, typer.Option(description="Serve `stripe` too.")] = None,
 ) -> None:
     """Serve the fake providers (CRM, flights, hotels, chat and others) and the fault injection API."""
     _serve_providers(database, host, sandbox=port, mail=mail_port, stripe=stripe_port)
@@ -188,7 +193,7 @@ def _serve_providers(database: str, host: str, **ports: int | None) -> None:
 
 @app.command()
 def aws(
-    data: Annotated[Path, typer.Option(help="Journal file that persists the state.")],
+    data: Annotated[Path, typer.Option(description="Journal file that persists the state.")],
     host: str = LOOPBACK,
     port: int = 5000,
 ) -> None:

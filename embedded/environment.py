@@ -161,7 +161,7 @@ def check_host(name: str, address: str, host: str) -> None:
     """Raise `NotLoopbackError` unless `host` resolves only to loopback addresses."""
     try:
         resolved = {str(entry[4][0]) for entry in socket.getaddrinfo(host, None)}
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         raise NotLoopbackError(name, address, f"{host} does not resolve") from None
     remote = sorted(ip for ip in resolved if not ipaddress.ip_address(ip.partition("%")[0]).is_loopback)
     if remote:

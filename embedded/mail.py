@@ -37,7 +37,7 @@ class Mailbox:
         self._running: set[asyncio.Task[str]] = set()
 
     async def handle_MAIL(  # noqa: N802 - aiosmtpd's name
-        self, server: "Connection", _session: Session, envelope: Envelope, address: str, options: list[str]
+        self, server: Connection, _session: Session, envelope: Envelope, address: str, options: list[str]
     ) -> str:
         """Record the sender."""
 
@@ -48,7 +48,7 @@ class Mailbox:
         return await self.meet(server, Command("mail.from", f"MAIL FROM:<{address}>", act))
 
     async def handle_RCPT(  # noqa: N802
-        self, server: "Connection", _session: Session, envelope: Envelope, address: str, options: list[str]
+        self, server: Connection, _session: Session, envelope: Envelope, address: str, options: list[str]
     ) -> str:
         """Record a recipient."""
 
@@ -58,7 +58,7 @@ class Mailbox:
 
         return await self.meet(server, Command("mail.rcpt", f"RCPT TO:<{address}>", act))
 
-    async def handle_DATA(self, server: "Connection", _session: Session, envelope: Envelope) -> str:  # noqa: N802
+    async def handle_DATA(self, server: Connection, _session: Session, envelope: Envelope) -> str:  # noqa: N802
         """Store the message after its terminating dot."""
         content = bytes(envelope.original_content or b"")
         if not (content.isascii() or "BODY=8BITMIME" in envelope.mail_options):
@@ -85,14 +85,14 @@ class Mailbox:
         """Report an internal error, such as a database outage, as transient."""
         return "451 4.3.0 Local error; the outcome of this command is unknown"
 
-    async def meet(self, server: "Connection", command: "Command") -> str:
+    async def meet(self, server: Connection, command: Command) -> str:
         """Run a command with its fault, shielded from the cancellation that a client disconnect causes."""
         task = asyncio.create_task(self._run_command(server, command))
         self._running.add(task)
         task.add_done_callback(self._running.discard)
         return await asyncio.shield(task)
 
-    async def _run_command(self, server: "Connection", command: "Command") -> str:
+    async def _run_command(self, server: Connection, command: Command) -> str:
         body = command.body or command.line.encode()
         number, injected = await self._plans.arrive(
             command.operation, command.key, command.line, body, command.told

@@ -19,7 +19,7 @@ def remember_ports(directory: Path, services: Iterable[str]) -> dict[str, list[i
     file, last = directory / "former-ports.json", ports.remembered(directory / "ports.json")
     try:
         history = _HISTORY.validate_json(file.read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         history = {}
     for service in last.keys() & services:
         history[service] = sorted({*history.get(service, ()), last[service]})

@@ -1,7 +1,5 @@
 """A fake OpenAI-compatible HTTP server that returns scripted responses."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import threading

@@ -24,7 +24,7 @@ def parse_duration(text: str) -> timedelta | None:
         return None
     try:
         return timedelta(seconds=float(sum(Decimal(count) * _SECONDS[unit] for count, unit in parts)))
-    except (KeyError, OverflowError):
+    except KeyError, OverflowError:
         return None
 
 

@@ -107,7 +107,7 @@ def read_postgres_major(directory: Path) -> int:
         result = subprocess.run(  # noqa: S603 - a program that the user installed
             [directory / "postgres", "--version"], capture_output=True, text=True, timeout=120, check=True
         )
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return 0
     version = re.search(r"\(PostgreSQL\) (\d+)", result.stdout)
     return int(version[1]) if version else 0

@@ -4,8 +4,6 @@ pytest loads this module in every project that has Rescind installed. It is outs
 importing that package loads temporalio, pydantic and psycopg. Each fixture imports the SDK when it is first used.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Awaitable, Callable, Generator, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext

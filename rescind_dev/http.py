@@ -16,5 +16,5 @@ def ask(url: str, body: Mapping[str, Any] | None = None, *, seconds: float = 5) 
     try:
         with DIRECT.open(request, timeout=seconds) as response:
             return json.loads(response.read() or b"null")
-    except (OSError, ValueError, urllib.error.HTTPError):
+    except OSError, ValueError, urllib.error.HTTPError:
         return None

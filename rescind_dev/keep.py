@@ -7,10 +7,10 @@ from types import FrameType
 
 from rescind_dev.errors import StandInError
 from rescind_dev.stack import Servers
-from rescind_dev.state import Found
+from rescind_dev.state import Description
 
 
-def keep_until_stopped(servers: Servers[Found], started: Callable[[Found], None]) -> None:
+def keep_until_stopped[Found: Description](servers: Servers[Found], started: Callable[[Found], None]) -> None:
     """Start the servers, call `started`, and stop them on Ctrl-C or SIGTERM. Their data is kept.
 
     Raises:
@@ -32,7 +32,7 @@ def keep_until_stopped(servers: Servers[Found], started: Callable[[Found], None]
         return
 
 
-def _monitor_servers(servers: Servers[Found]) -> None:
+def _monitor_servers[Found: Description](servers: Servers[Found]) -> None:
     while True:
         time.sleep(1)
         description = servers.description

@@ -93,5 +93,5 @@ def remembered(memory: Path) -> dict[str, int]:
     try:
         saved = json.loads(memory.read_text())
         return {str(name): int(port) for name, port in saved.items()}
-    except (OSError, ValueError, TypeError, AttributeError):
+    except OSError, ValueError, TypeError, AttributeError:
         return {}

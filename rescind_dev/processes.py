@@ -133,7 +133,7 @@ def launch(program: Program, log: Path) -> Leashed:
             end=program.end.name,
             log=log,
         )
-    except (ValueError, psutil.NoSuchProcess):
+    except ValueError, psutil.NoSuchProcess:
         code = watchdog.wait()
         started.let_go()
         raise StandInFailedError(program.name, f"it exited immediately with code {code}", log) from None

@@ -10,13 +10,13 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from types import MappingProxyType, TracebackType
-from typing import IO, Generic, Self
+from typing import IO, Self
 
 from rescind_dev import ports, postgres, temporal
 from rescind_dev.errors import AlreadyRunningError, StandInError, StandInFailedError
 from rescind_dev.isolated import isolated
 from rescind_dev.processes import Leashed, Program, end_all, launch
-from rescind_dev.state import FILE, Description, Found, Identity, recorded
+from rescind_dev.state import FILE, Description, Identity, recorded
 
 PORTS = ("temporal", "temporal-http", "ui", "postgres")
 _PORTS_FILE = "ports.json"
@@ -25,7 +25,7 @@ NAMES = {"ui": "the Web UI", "temporal": "Temporal"}
 STARTS = 3  # attempts for a server that exits at start: a port that it picks itself may have been taken
 
 
-class Servers(Generic[Found]):
+class Servers[Found: Description]:
     """The servers of one data directory. They stop when this process exits, even if it is killed.
 
     Starting a second instance for the directory raises `AlreadyRunningError`. Processes left by a killed instance

@@ -3,7 +3,6 @@
 import os
 import tempfile
 from pathlib import Path
-from typing import TypeVar
 
 import psutil
 from pydantic import BaseModel, ConfigDict, ValidationError
@@ -20,7 +19,7 @@ class Identity(BaseModel, frozen=True):
     started: float
 
     @classmethod
-    def of(cls, pid: int) -> "Identity":
+    def of(cls, pid: int) -> Identity:
         """Identify the process that has this PID now. Raise `psutil.NoSuchProcess` if there is none."""
         return cls(pid=pid, started=psutil.Process(pid).create_time())
 
@@ -31,7 +30,7 @@ class Identity(BaseModel, frozen=True):
             # Start times are kept in clock ticks and rounded differently across versions of psutil.
             same = abs(process.create_time() - self.started) < 1.5
             return process if same and process.status() != psutil.STATUS_ZOMBIE else None
-        except (psutil.NoSuchProcess, psutil.AccessDenied):
+        except psutil.NoSuchProcess, psutil.AccessDenied:
             return None
 
 
@@ -81,18 +80,15 @@ class Description(BaseModel):
         Path(new.name).replace(self.directory / FILE)
 
 
-Found = TypeVar("Found", bound=Description)
-
-
-def recorded(directory: Path, kind: type[Found]) -> Found | None:
+def recorded[Found: Description](directory: Path, kind: type[Found]) -> Found | None:
     """Return the saved description, even if the servers have stopped, or None if it is unreadable."""
     try:
         return kind.model_validate_json((directory / FILE).read_text())
-    except (OSError, ValidationError):
+    except OSError, ValidationError:
         return None
 
 
-def running(directory: Path | str, kind: type[Found]) -> Found | None:
+def running[Found: Description](directory: Path | str, kind: type[Found]) -> Found | None:
     """Return the directory's servers if every process is alive and every port accepts connections, else None."""
     servers = recorded(Path(os.path.realpath(directory)), kind)
     if servers is None or not servers.ready or servers.owner.process() is None or servers.dead():

@@ -17,17 +17,13 @@ jobs:
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 20
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
       - run: make test PYTHON=python
 
   # Installs the programs that the tests need, then runs make check, docs, test and test-ci.
@@ -38,10 +34,16 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       # The tests start their own Docker engines, and refuse to do so beside another.
       - run: sudo systemctl stop docker.socket docker && sudo ip link delete docker0
       # The Docker and file ownership tests need root, and a skipped test fails the run.
-      - run: sudo .ci/run
+      - run: sudo env "PATH=$PATH" .ci/run
       - if: ${{ !cancelled() }}
         uses: actions/upload-artifact@v4
         with:

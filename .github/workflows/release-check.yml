@@ -42,10 +42,16 @@ jobs:
         with:
           persist-credentials: false
           fetch-depth: 0 # the cost check may count the commit that recorded its limits
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       # The tests start their own Docker engines, and refuse to do so beside another.
       - run: sudo systemctl stop docker.socket docker && sudo ip link delete docker0
       # The Docker and file ownership tests need root, and a skipped test fails the run.
-      - run: sudo ".ci/$SCRIPT" "AREA=$AREA"
+      - run: sudo env "PATH=$PATH" ".ci/$SCRIPT" "AREA=$AREA"
         env:
           SCRIPT: ${{ (github.event_name == 'schedule' || matrix.area == 'mutants') && 'soak' || 'release-check' }}
           AREA: ${{ matrix.area }}
@@ -66,7 +72,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       # Strands cannot share .venv, so its tests install it from this file into an environment of their own.
       - run: sed -i '/strands-agents==/d' constraints.txt
       - run: make venv PYTHON=python

@@ -1,7 +1,5 @@
 """Read-only tool that fetches an order from the CRM."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Annotated
 from urllib.parse import quote

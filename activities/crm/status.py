@@ -1,7 +1,5 @@
 """Tool that sets an order's status in the CRM. The undo applies only if the status has not changed again."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Annotated
 from urllib.parse import quote

@@ -1,7 +1,5 @@
 """Run the undo benchmark: `python -m benchmarks.undo`."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import signal

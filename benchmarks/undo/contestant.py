@@ -5,19 +5,15 @@ all. It may use the shared client in `vendor.py` or its own. The class only conf
 recovery logic belongs outside the class, where `line_count.py` counts it.
 """
 
-from __future__ import annotations
-
 import os
 from abc import ABC, abstractmethod
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
-from typing import ClassVar, Generic, Self, TypeVar
+from typing import ClassVar, Self
 
 from benchmarks.undo.scoring import ReportedOutcome
 from benchmarks.undo.steps import Job
-
-HandleT = TypeVar("HandleT")
 
 
 @dataclass(frozen=True)
@@ -59,7 +55,7 @@ MAX_CONCURRENT_CALLS = 64
 """Concurrent calls per worker."""
 
 
-class Contestant(ABC, Generic[HandleT]):
+class Contestant[HandleT](ABC):
     """A system under test. `HandleT` identifies one execution.
 
     The benchmark creates one instance in the worker process, where it calls only `work`, and one in its own process
@@ -78,7 +74,7 @@ class Contestant(ABC, Generic[HandleT]):
         """Connect, and start any additional servers."""
         return self
 
-    async def __aexit__(
+    async def __aexit__(  # noqa: B027  (most contestants have nothing to stop)
         self,
         error_type: type[BaseException] | None,
         error: BaseException | None,

@@ -1,7 +1,5 @@
 """Injects a scenario's fault into the vendors' responses."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Generator

@@ -1,7 +1,5 @@
 """Counts the lines of saga and recovery code that a contestant needs."""
 
-from __future__ import annotations
-
 import ast
 from dataclasses import dataclass
 from importlib.util import find_spec

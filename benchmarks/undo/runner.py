@@ -1,7 +1,5 @@
 """Runs and scores all tasks for one contestant."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """The faults, and the steps at which they strike. The seed chooses the steps, identically for every contestant."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

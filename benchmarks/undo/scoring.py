@@ -1,7 +1,5 @@
 """Scores a run by comparing the vendors' state with the reported outcome. Independent of the contestant."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Loads tasks and vendor capabilities from the YAML files in this package."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterator

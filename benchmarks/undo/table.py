@@ -1,7 +1,5 @@
 """Formats the results as Markdown tables with one column per contestant."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 
 from benchmarks.undo.line_count import LineCount

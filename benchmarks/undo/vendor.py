@@ -4,8 +4,6 @@ It applies, looks up and conditionally undoes single steps, using every capabili
 decides when to call each function and what to report.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import httpx

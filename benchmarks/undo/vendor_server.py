@@ -1,7 +1,5 @@
 """Serves each run's vendors at `http://127.0.0.1:PORT/RUN`."""
 
-from __future__ import annotations
-
 import json
 import socket
 import sys

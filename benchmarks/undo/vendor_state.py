@@ -3,8 +3,6 @@
 Each run has its own state and URL, so runs can be concurrent and the whole state can be compared.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from collections.abc import Callable

@@ -47,7 +47,7 @@ class PlaceOrder:
                 # An activity that completes despite the cancellation request swallows it.
                 if workflow.cancellation_reason() is not None:
                     raise asyncio.CancelledError
-        except (FailureError, asyncio.CancelledError):
+        except FailureError, asyncio.CancelledError:
             for name in reversed(stack):
                 await workflow.execute_activity(undo_if_applied, name, start_to_close_timeout=TIMEOUT)
             raise

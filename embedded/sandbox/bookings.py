@@ -4,7 +4,6 @@ import secrets
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Generic, TypeVar
 
 from fastapi.responses import JSONResponse
 from psycopg.rows import DictRow
@@ -52,9 +51,6 @@ class Fence(BaseModel):
     fee: int = 0
 
 
-B = TypeVar("B", bound=Booking)
-
-
 @dataclass(frozen=True)
 class Wish:
     """A validated booking request and the stock it needs."""
@@ -65,7 +61,7 @@ class Wish:
 
 
 @dataclass(frozen=True)
-class Supplier(Generic[B]):
+class Supplier[B: Booking]:
     """A supplier's bookings. A cancellation costs `fee_percent` of the price."""
 
     system: str

@@ -141,7 +141,7 @@ class Misbehaving:
         else:
             await self._send_fault_response(call, injected)
 
-    async def _execute_call(self, call: "_BufferedCall", injected: Meeting | None) -> None:
+    async def _execute_call(self, call: _BufferedCall, injected: Meeting | None) -> None:
         """Do everything that precedes the response. The call has no further effect afterwards."""
         if injected is None:
             await call.call_provider()
@@ -158,7 +158,7 @@ class Misbehaving:
             await asyncio.sleep(injected.seconds)
         await self._apply_key_fault(call, injected)
 
-    async def _apply_key_fault(self, call: "_BufferedCall", injected: Meeting) -> None:
+    async def _apply_key_fault(self, call: _BufferedCall, injected: Meeting) -> None:
         key = call.get_idempotency_key()
         if self._keys is None or key is None or call.is_read:
             return
@@ -168,7 +168,7 @@ class Misbehaving:
             problem = self._problem(injected.fault, injected.seconds)
             await self._keys.keep(call.scope["method"], call.scope["path"], call.body, key, problem)
 
-    async def _send_fault_response(self, call: "_BufferedCall", injected: Meeting) -> None:
+    async def _send_fault_response(self, call: _BufferedCall, injected: Meeting) -> None:
         match injected.fault:
             case Fault.STALE | Fault.SLOW:
                 await call.actual_response.give(call.send)

@@ -50,7 +50,7 @@ class Localstripe:
         response = await self._client.request(method, target, headers=headers, content=body)
         return response.status_code, response.content
 
-    async def apply_write(self, change: "JournaledWrite") -> tuple[int, bytes]:
+    async def apply_write(self, change: JournaledWrite) -> tuple[int, bytes]:
         """Send a write request with deterministic IDs and timestamps."""
         _clock.set_request_context(change.number, change.at)
         return await self.send_request(change.method, change.target, change.headers, change.body)

@@ -75,7 +75,7 @@ def read_buckets(environment: Mapping[str, str]) -> dict[str, Bucket]:
     return {name: read_bucket(s3, name) for name in names}
 
 
-def read_bucket(s3: "S3Client", name: str) -> Bucket:
+def read_bucket(s3: S3Client, name: str) -> Bucket:
     """Read a bucket and all its objects."""
     pages = s3.get_paginator("list_objects_v2").paginate(Bucket=name)
     keys = [entry.get("Key", "") for page in pages for entry in page.get("Contents", [])]
@@ -86,7 +86,7 @@ def read_bucket(s3: "S3Client", name: str) -> Bucket:
     )
 
 
-def read_bucket_tags(s3: "S3Client", name: str) -> dict[str, str]:
+def read_bucket_tags(s3: S3Client, name: str) -> dict[str, str]:
     """Return the bucket's tags. S3 reports an empty tag set as an error."""
     try:
         return tags_to_dict(s3.get_bucket_tagging(Bucket=name)["TagSet"])
@@ -96,7 +96,7 @@ def read_bucket_tags(s3: "S3Client", name: str) -> dict[str, str]:
         raise
 
 
-def read_object(s3: "S3Client", name: str, key: str) -> S3Object:
+def read_object(s3: S3Client, name: str, key: str) -> S3Object:
     """Read an object and hash its content."""
     response = s3.get_object(Bucket=name, Key=key)
     content = response["Body"].read()
@@ -109,25 +109,25 @@ def read_object(s3: "S3Client", name: str, key: str) -> S3Object:
     )
 
 
-def tags_to_dict(tags: "list[TagTypeDef]") -> dict[str, str]:
+def tags_to_dict(tags: list[TagTypeDef]) -> dict[str, str]:
     """Convert an S3 tag list to a dict."""
     return {tag["Key"]: tag["Value"] for tag in tags}
 
 
 @cache  # creating a client is slower than using it
-def s3_client(endpoint: str) -> "S3Client":
+def s3_client(endpoint: str) -> S3Client:
     """Return a client for fake S3."""
     return boto3.Session().client("s3", endpoint_url=endpoint, config=CLIENT_CONFIG)
 
 
 @cache
-def ecs_client(endpoint: str) -> "ECSClient":
+def ecs_client(endpoint: str) -> ECSClient:
     """Return a client for fake ECS."""
     return boto3.Session().client("ecs", endpoint_url=endpoint, config=CLIENT_CONFIG)
 
 
 @cache
-def ec2_client(endpoint: str) -> "EC2Client":
+def ec2_client(endpoint: str) -> EC2Client:
     """Return a client for fake EC2."""
     return boto3.Session().client("ec2", endpoint_url=endpoint, config=CLIENT_CONFIG)
 
@@ -174,7 +174,7 @@ def read_clusters(environment: Mapping[str, str]) -> dict[str, EcsCluster]:
     }
 
 
-def read_services(ecs: "ECSClient", cluster: str) -> dict[str, EcsService]:
+def read_services(ecs: ECSClient, cluster: str) -> dict[str, EcsService]:
     """Return a cluster's active services by name."""
     pages = ecs.get_paginator("list_services").paginate(cluster=cluster)
     arns = [arn for page in pages for arn in page["serviceArns"]]

@@ -5,7 +5,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Sequence
 from dataclasses import dataclass
 from itertools import groupby
-from typing import Generic, Literal, Protocol, TypeVar
+from typing import Literal, Protocol
 
 from rescind._operator._errors import Stopped
 from rescind._operator._mcp_changes import is_mcp_change
@@ -28,11 +28,8 @@ class BulkTarget(Protocol):
     def error(self) -> str | None: ...
 
 
-TargetT = TypeVar("TargetT", bound=BulkTarget)
-
-
 @dataclass(frozen=True, slots=True)
-class BulkResult(Generic[TargetT]):
+class BulkResult[TargetT: BulkTarget]:
     """What became of a step. `not_sent` means that the run was abandoned before its turn."""
 
     target: TargetT
@@ -41,7 +38,7 @@ class BulkResult(Generic[TargetT]):
     is_unreachable: bool = False
 
 
-class BulkRun(ABC, Generic[TargetT]):
+class BulkRun[TargetT: BulkTarget](ABC):
     """Sends the decisions about one saga in order, and gives up if the servers or workers keep failing."""
 
     def __init__(self) -> None:

@@ -327,7 +327,7 @@ async def list_recomputed_calls(server: Server, ledger: Ledger, saga: str) -> di
 async def _read_reported_steps(ledger: Ledger, saga: str) -> list[StepReport]:
     try:
         return SagaReport.model_validate((view := await ledger.show(saga)) and view.report).steps
-    except (ValidationError, LedgerError):
+    except ValidationError, LedgerError:
         return []
 
 

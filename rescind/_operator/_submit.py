@@ -7,7 +7,7 @@ from collections.abc import Coroutine, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from pydantic import JsonValue
 from temporalio.client import (
@@ -50,8 +50,6 @@ from rescind._operator._find_saga import open_ledger
 from rescind.approvals import Verdict
 from rescind.ledger import Ledger
 from rescind.reconciliation import Action, Answer
-
-T = TypeVar("T")
 
 CONFIRM_WARNING = (
     "A lookup by idempotency key cannot find manual work. Confirming does not do the work, and is final"
@@ -107,7 +105,7 @@ async def send_approval(
         return str(await _await_update(server.client, update, handle))
     except WorkflowUpdateFailedError as error:
         raise Stopped(f"{get_cause_message(error.cause)}.", ExitCode.BAD_INPUT) from None
-    except (TimeoutError, WorkflowUpdateRPCTimeoutOrCancelledError):
+    except TimeoutError, WorkflowUpdateRPCTimeoutOrCancelledError:
         raise Stopped(
             f"No worker of {handle.id} responded in time. The decision may have been applied: check with "
             "`approvals`.",
@@ -197,14 +195,14 @@ async def _start_decision_update(
     )
     try:
         return await _await_update(client, update, choose_operations_queue(view.min_version or 0))
-    except (TimeoutError, WorkflowUpdateRPCTimeoutOrCancelledError):
+    except TimeoutError, WorkflowUpdateRPCTimeoutOrCancelledError:
         raise Stopped(
             "No worker responded in time. The decision may have been applied: check with `unresolved`.",
             ExitCode.UNREACHABLE,
         ) from None
 
 
-async def _await_update(
+async def _await_update[T](
     client: Client, update: Coroutine[Any, Any, T], target: str | WorkflowHandle[Any, Any]
 ) -> T:
     """Return the Update's result, or raise `TimeoutError`.

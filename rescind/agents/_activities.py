@@ -3,8 +3,6 @@
 This cannot happen in the workflow, because only the worker knows its secrets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

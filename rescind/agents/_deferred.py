@@ -5,8 +5,6 @@ file and then create it again. A deferred call does wait for them, because queue
 in the ledger, because a saga that the sweeper undoes must drop it anyway.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Reads the function, arguments and description of a framework's tool, without importing any framework."""
 
-from __future__ import annotations
-
 import inspect
 import typing
 import warnings

@@ -1,7 +1,5 @@
 """`undoable_tool`: gives an agent framework's own function tool a compensation."""
 
-from __future__ import annotations
-
 import inspect
 import logging
 import re
@@ -10,11 +8,10 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
-from typing import Any
+from typing import Any, Unpack
 
 from pydantic import ValidationError
 from temporalio import activity
-from typing_extensions import Unpack
 
 from rescind._core.adapters._activity_context import wait_if_awaitable
 from rescind._core.adapters._declaration import OWN_UNDO_ATTRIBUTE, ErrorTypes, get_adapter

@@ -1,7 +1,5 @@
 """Checks an agent's tools and describes them, and the built-in functions, to the model."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, cast
 

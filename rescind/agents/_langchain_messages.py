@@ -1,7 +1,5 @@
 """Reads and repairs LangChain messages, which activities and replay would otherwise change."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, TypeAlias, TypedDict, cast
 

@@ -9,8 +9,6 @@ start, and each of its calls is judged when it ends: it is listed as a call with
 run a sub-agent. Any undeclared activity that it calls is listed under that activity's name.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dis
 from collections.abc import Callable, Generator, Iterable

@@ -1,7 +1,5 @@
 """Rejects an agent's tools if no worker could run them, because their steps would wait indefinitely."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from temporalio import workflow

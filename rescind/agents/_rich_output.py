@@ -1,7 +1,5 @@
 """Separates the parts of a wrapped tool's output that must not be redacted or truncated as text."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

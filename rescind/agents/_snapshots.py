@@ -5,8 +5,6 @@ run while the value exists, so they can use its properties and methods, and the 
 does not need. The fields of a JSON object stay at the top level, as in a result that was stored without a snapshot.
 """
 
-from __future__ import annotations
-
 import inspect
 import json
 import re

@@ -4,14 +4,12 @@ Frameworks rebuild toolsets and turn a sub-agent's exception into text, so neith
 a limit or the decision to give up.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Generator
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 from weakref import WeakKeyDictionary
 
 from temporalio import workflow
@@ -35,8 +33,6 @@ from rescind._core.saga._state import (
 )
 from rescind.agents._deferred import DeferredCall, DeferredQueue, remove_calls
 from rescind.agents._errors import make_given_up
-
-T = TypeVar("T")
 
 _Failure: TypeAlias = tuple[ApplicationError, SavepointScope | None]
 
@@ -332,7 +328,7 @@ def _note_declared_work() -> None:
 
 
 @contextmanager
-def _set_variable(variable: ContextVar[T], value: T) -> Generator[None]:
+def _set_variable[T](variable: ContextVar[T], value: T) -> Generator[None]:
     outer = variable.get()
     variable.set(value)
     try:

@@ -31,8 +31,6 @@ of a graph's name. The agent runs in the workflow, so `model` must make its requ
 from `temporalio-deepagents` does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar, copy_context
 from datetime import timedelta
@@ -249,7 +247,7 @@ def _classify_node_activity(activity: str) -> ActivityKind:
     name, _, node = activity.rpartition(".")
     try:
         nodes = copy_context().run(registered, name).nodes  # the lookup would reset the caller's node cache
-    except (KeyError, RuntimeError):
+    except KeyError, RuntimeError:
         return None
     if node not in nodes:
         return None

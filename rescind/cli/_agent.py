@@ -1,7 +1,5 @@
 """The `agent` command: an LLM proposes a plan, which runs once the user confirms it."""
 
-from __future__ import annotations
-
 import asyncio
 import getpass
 import json
@@ -73,40 +71,53 @@ def agent_command(
 
     @app.command(name="agent", rich_help_panel=HelpPanel.RUN)
     def agent(
-        goal: Annotated[str, typer.Argument(help="The goal, in natural language.")],
+        goal: Annotated[str, typer.Argument(description="The goal, in natural language.")],
         *,
-        model: Annotated[str, typer.Option(envvar="RESCIND_MODEL", help="The model, as provider:name.")] = "",
+        model: Annotated[
+            str, typer.Option(envvar="RESCIND_MODEL", description="The model, as provider:name.")
+        ] = "",
         only: Annotated[
-            list[str] | None, typer.Option("--tools", help="Comma-separated tools to allow. Default: all.")
+            list[str] | None,
+            typer.Option("--tools", description="Comma-separated tools to allow. Default: all."),
         ] = None,
         pre_approve: PreApproveOption = None,
         steps: Annotated[
             bool,
             typer.Option(
                 "--steps",
-                help="Skip planning: the model calls tools one at a time, sees each result and can roll back to a "
+                description="Skip planning: the model calls tools one at a time, sees each result and can roll back to a "
                 "savepoint. Use this when the next step depends on the previous result.",
             ),
         ] = False,
         yes: Annotated[
             bool,
-            typer.Option("--yes", help="Run plans and replans without confirming. This approves no step."),
+            typer.Option(
+                "--yes", description="Run plans and replans without confirming. This approves no step."
+            ),
         ] = False,
-        dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the plan without running it.")] = False,
-        save: Annotated[Path | None, typer.Option(help="Write the plan to this new file, as JSON.")] = None,
+        dry_run: Annotated[
+            bool, typer.Option("--dry-run", description="Show the plan without running it.")
+        ] = False,
+        save: Annotated[
+            Path | None, typer.Option(description="Write the plan to this new file, as JSON.")
+        ] = None,
         continuations: Annotated[
             int,
             typer.Option(
-                min=0,
-                max=10,
-                help="Maximum replans after a failed step, which send step results to the model. 0 rolls back instead.",
+                ge=0,
+                le=10,
+                description="Maximum replans after a failed step, which send step results to the model. 0 rolls back instead.",
             ),
         ] = 0,
         patience: Annotated[
-            float, typer.Option(min=1, max=3600, help="Timeout of each model request, in seconds.")
+            float, typer.Option(ge=1, le=3600, description="Timeout of each model request, in seconds.")
         ] = 120.0,
-        workflow_id: Annotated[str | None, typer.Option(help="Workflow ID. Default: generated.")] = None,
-        task_queue: Annotated[str, typer.Option(help="The task queue that the workers poll.")] = "rescind",
+        workflow_id: Annotated[
+            str | None, typer.Option(description="Workflow ID. Default: generated.")
+        ] = None,
+        task_queue: Annotated[
+            str, typer.Option(description="The task queue that the workers poll.")
+        ] = "rescind",
     ) -> None:
         """Have an LLM plan a goal, then review the plan and run it as a saga.
 
@@ -203,7 +214,7 @@ def _exit_on_ctrl_c() -> Generator[None]:
     """Convert Ctrl-C, or end of input at the confirmation prompt, to `Stopped`."""
     try:
         yield
-    except (KeyboardInterrupt, typer.Abort):
+    except KeyboardInterrupt, typer.Abort:
         raise Stopped("\nInterrupted. Nothing was run.", ExitCode.INTERRUPTED) from None
 
 
@@ -270,7 +281,7 @@ def _build_start_options(
 def _get_username_or_uid() -> str:
     try:
         return getpass.getuser()
-    except (KeyError, OSError):
+    except KeyError, OSError:
         return f"user {os.getuid()}"
 
 

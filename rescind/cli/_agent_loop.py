@@ -1,7 +1,5 @@
 """Implements `agent --steps`. Model calls run in this process, so workers need no API key."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 
@@ -65,7 +63,7 @@ async def _print_notes(handle: WorkflowHandle[Any, AgentDone], model: str, conso
     """Print the calls that had no effect, which may never have become steps, and the model's answers in prose."""
     try:
         notes: AgentNotes = await handle.query(NOTES_QUERY, result_type=AgentNotes, rpc_timeout=RPC_TIMEOUT)
-    except (WorkflowQueryFailedError, WorkflowQueryRejectedError, RPCError):
+    except WorkflowQueryFailedError, WorkflowQueryRejectedError, RPCError:
         return  # the loop never began, or its worker has stopped
     for heading, lines in (("Failed or rejected calls", notes.rejected), (f"{model} wrote", notes.prose)):
         if lines:

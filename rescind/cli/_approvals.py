@@ -62,13 +62,16 @@ from rescind.identity import Statement
 from rescind.ledger import Ledger
 
 StepOption = Annotated[
-    str | None, typer.Option(help="Step name from `approvals` or `unresolved`. Required if several wait.")
+    str | None,
+    typer.Option(description="Step name from `approvals` or `unresolved`. Required if several wait."),
 ]
 _DigestOption = Annotated[
     str | None,
-    typer.Option(help="Approve only the request with this digest. Required in a script if it has changed."),
+    typer.Option(
+        description="Approve only the request with this digest. Required in a script if it has changed."
+    ),
 ]
-ReasonOption = Annotated[str, typer.Option("--note", help="Reason for the rejection.")]
+ReasonOption = Annotated[str, typer.Option("--note", description="Reason for the rejection.")]
 
 _STEP_POLL_SECONDS = 0.1
 
@@ -98,7 +101,7 @@ def add_approval_commands(
 
     def approvals(
         *,
-        limit: Annotated[int, typer.Option(min=1, help="Maximum number of steps, oldest first.")] = 50,
+        limit: Annotated[int, typer.Option(ge=1, description="Maximum number of steps, oldest first.")] = 50,
         as_json: JsonOption = False,
     ) -> None:
         """List the steps that are waiting for approval."""

@@ -16,7 +16,7 @@ from rescind._core.protocol._formatting import escape_control_characters, format
 from rescind._operator._bulk_retry import (
     count_errors,
 )
-from rescind._operator._bulk_run import BulkResult, BulkRun, BulkTarget, TargetT
+from rescind._operator._bulk_run import BulkResult, BulkRun, BulkTarget
 from rescind._operator._cases import format_count, group_cases, list_cases
 from rescind._operator._connection import Server, fetch_namespace_id
 from rescind._operator._errors import ExitCode, Stopped
@@ -82,7 +82,9 @@ class BulkCommand:
         if not self.yes:
             await asyncio.to_thread(require_confirmation, question)
 
-    async def _run_all(self, bulk: BulkRun[TargetT], targets: Sequence[TargetT]) -> list[BulkResult[TargetT]]:
+    async def _run_all[TargetT: BulkTarget](
+        self, bulk: BulkRun[TargetT], targets: Sequence[TargetT]
+    ) -> list[BulkResult[TargetT]]:
         results: list[BulkResult[TargetT]] = []
         async with aclosing(bulk.run(targets, self.concurrency)) as arriving:
             async for result in arriving:
@@ -90,7 +92,9 @@ class BulkCommand:
                 self._say(f"[{len(results)}/{len(targets)}] {format_target(result.target)}: {result.message}")
         return results
 
-    def _report(self, results: Sequence[BulkResult[TargetT]], remaining: set[tuple[str, str]]) -> ExitCode:
+    def _report[TargetT: BulkTarget](
+        self, results: Sequence[BulkResult[TargetT]], remaining: set[tuple[str, str]]
+    ) -> ExitCode:
         failed = [result for result in results if result.outcome != "cleared"]
         remaining |= {(result.target.saga, result.target.step) for result in failed}
         self._say(

@@ -26,14 +26,14 @@ def add_console_command(
     def console(
         *,
         host: Annotated[
-            str, typer.Option(help="Address to listen on. A non-loopback address needs a login.")
+            str, typer.Option(description="Address to listen on. A non-loopback address needs a login.")
         ] = "127.0.0.1",
-        port: Annotated[int, typer.Option(min=1, max=65535, help="Port to listen on.")] = DEFAULT_PORT,
+        port: Annotated[int, typer.Option(ge=1, le=65535, description="Port to listen on.")] = DEFAULT_PORT,
         published_on_loopback: Annotated[
             bool,
             typer.Option(
                 "--published-on-loopback",
-                help="Allow any --host without a login or token, in a container that is published only on loopback.",
+                description="Allow any --host without a login or token, in a container that is published only on loopback.",
             ),
         ] = False,
     ) -> None:

@@ -30,11 +30,11 @@ if TYPE_CHECKING:
 
 def dev(
     *,
-    directory: Annotated[Path, typer.Option(help="Data directory.")] = Path(".rescind"),
+    directory: Annotated[Path, typer.Option(description="Data directory.")] = Path(".rescind"),
     ui_port: Annotated[
         int | None,
         typer.Option(
-            help="Web UI port; 0 selects free ports for it and the console. [default: 8233 if it is free]"
+            description="Web UI port; 0 selects free ports for it and the console. [default: 8233 if it is free]"
         ),
     ] = None,
 ) -> None:

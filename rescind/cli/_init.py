@@ -20,7 +20,8 @@ _UNKNOWN_SOURCE_LINE = '# "rescind[dev,testing,web] @ URL",  # Fill in a git+htt
 
 def init(
     folder: Annotated[
-        Path, typer.Argument(help="Directory to create the project in. Its name becomes the project name.")
+        Path,
+        typer.Argument(description="Directory to create the project in. Its name becomes the project name."),
     ] = Path(),
 ) -> None:
     """Create an example project: activities with compensations, a workflow, a worker, a starter and tests."""
@@ -68,7 +69,7 @@ def _read_install_origin() -> dict[str, Any] | None:
     try:
         origin: dict[str, Any] = json.loads(distribution("rescind").read_text("direct_url.json") or "")
         return origin if urlsplit(origin["url"]).scheme else None
-    except (PackageNotFoundError, ValueError, KeyError, TypeError):
+    except PackageNotFoundError, ValueError, KeyError, TypeError:
         return None
 
 

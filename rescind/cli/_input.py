@@ -1,10 +1,7 @@
 """Loads workflow input from a file or from options, and reports validation errors."""
 
-from __future__ import annotations
-
 import uuid
 from pathlib import Path
-from typing import TypeVar
 
 import typer
 from pydantic import BaseModel, JsonValue, ValidationError
@@ -19,12 +16,10 @@ from rescind.parsing._input_text import STANDARD_INPUT
 from rescind.parsing._string_checks import placeholders, reject_lone_surrogates
 from rescind.parsing._typed_input import TypedInput
 
-ModelT = TypeVar("ModelT", bound=BaseModel)
-
 _MAX_ERRORS_PRINTED = 50
 
 
-def read_input(path: Path, model: type[ModelT]) -> ModelT:
+def read_input[ModelT: BaseModel](path: Path, model: type[ModelT]) -> ModelT:
     """Load a JSON or YAML file as an instance of `model`. The path `-` means standard input.
 
     Raises:
@@ -52,7 +47,9 @@ def format_input_path(path: Path) -> str:
     return "Standard input" if path == STANDARD_INPUT else escape_control_characters(str(path))
 
 
-def validate_workflow_input(plain: JsonValue, model: type[ModelT], *, source: str) -> ModelT:
+def validate_workflow_input[ModelT: BaseModel](
+    plain: JsonValue, model: type[ModelT], *, source: str
+) -> ModelT:
     """Validate a JSON value as the input of a new workflow and return it as an instance of `model`.
 
     Raises:
@@ -83,7 +80,9 @@ def refuse_beside_file(context: typer.Context, *taken: str) -> None:
         raise _build_bad_input_error(message)
 
 
-def validate_input(data: JsonValue, model: type[ModelT], *, source: str, document: Document | None) -> ModelT:
+def validate_input[ModelT: BaseModel](
+    data: JsonValue, model: type[ModelT], *, source: str, document: Document | None
+) -> ModelT:
     """Like `validate_workflow_input`, and name the line of each problem if the value comes from `document`."""
     typed = TypedInput(document)
     try:

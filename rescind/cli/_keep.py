@@ -34,9 +34,9 @@ def add_keep_command(app: typer.Typer, connect: ServerConnector, ledger: Callabl
     def keep(
         saga: SagaArgument,
         *,
-        note: Annotated[str, typer.Option(help="Why the effects may remain.")],
+        note: Annotated[str, typer.Option(description="Why the effects may remain.")],
         yes: Annotated[
-            bool, typer.Option("--yes", help="Skip the confirmation. Required without a terminal.")
+            bool, typer.Option("--yes", description="Skip the confirmation. Required without a terminal.")
         ] = False,
         who: WhoOption = None,
         key: KeyOption = None,

@@ -26,7 +26,7 @@ ledger_app = typer.Typer(
     cls=CommandGroup,
     add_completion=False,
     no_args_is_help=True,
-    help="Install, verify, export or purge the ledger database.",
+    description="Install, verify, export or purge the ledger database.",
 )
 
 
@@ -40,7 +40,7 @@ def discover_dev_ledger(context: typer.Context) -> None:
 def _validate_dsn(dsn: str) -> str:
     try:
         conninfo_to_dict(dsn)
-    except (psycopg.Error, UnicodeError):  # not printed: the error may quote the password
+    except psycopg.Error, UnicodeError:  # not printed: the error may quote the password
         message = "expected a connection string such as postgresql://USER@HOST/DATABASE"
         raise typer.BadParameter(message) from None
     return dsn
@@ -51,18 +51,20 @@ def install_ledger(
     dsn: Annotated[
         str,
         typer.Option(
-            envvar="RESCIND_LEDGER_ADMIN_DSN", callback=_validate_dsn, help="An administrator's DSN."
+            envvar="RESCIND_LEDGER_ADMIN_DSN", callback=_validate_dsn, description="An administrator's DSN."
         ),
     ] = "",
     *,
     print_sql: Annotated[
-        bool, typer.Option("--print-sql", help="Print the SQL for a DBA instead of connecting.")
+        bool, typer.Option("--print-sql", description="Print the SQL for a DBA instead of connecting.")
     ] = False,
-    worker: Annotated[list[str] | None, typer.Option(help="Login or group for workers. Repeatable.")] = None,
-    reader: Annotated[list[str] | None, typer.Option(help="Read-only login role. Repeatable.")] = None,
+    worker: Annotated[
+        list[str] | None, typer.Option(description="Login or group for workers. Repeatable.")
+    ] = None,
+    reader: Annotated[list[str] | None, typer.Option(description="Read-only login role. Repeatable.")] = None,
     standbys: Annotated[
         Literal["never-promoted"] | None,
-        typer.Option(help="Allow a first installation beside asynchronous standbys."),
+        typer.Option(description="Allow a first installation beside asynchronous standbys."),
     ] = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -114,11 +116,11 @@ def install_ledger(
 @ledger_app.command(name="verify")
 def verify_ledger(
     dsn: Annotated[
-        str, typer.Option(envvar="RESCIND_LEDGER_DSN", callback=_validate_dsn, help="A worker's DSN.")
+        str, typer.Option(envvar="RESCIND_LEDGER_DSN", callback=_validate_dsn, description="A worker's DSN.")
     ] = "",
-    saga: Annotated[str, typer.Option(help="Verify only sagas whose full ID has this prefix.")] = "",
+    saga: Annotated[str, typer.Option(description="Verify only sagas whose full ID has this prefix.")] = "",
     file: Annotated[
-        Path | None, typer.Option(help="Verify this export offline; - reads standard input.")
+        Path | None, typer.Option(description="Verify this export offline; - reads standard input.")
     ] = None,
     *,
     as_json: JsonOption = False,
@@ -181,18 +183,18 @@ def _print_verification(result: Verified, remedy: str, *, as_json: bool) -> None
 
 
 _AGE_HELP = "Only sagas whose last change is older than this: an age (90d, 12h) or a date (2026-01-31, UTC)."
-_PrefixOption = Annotated[str, typer.Option(help="Only sagas whose full ID has this prefix.")]
+_PrefixOption = Annotated[str, typer.Option(description="Only sagas whose full ID has this prefix.")]
 
 
 @ledger_app.command(name="export")
 def export_ledger(
     dsn: Annotated[
-        str, typer.Option(envvar="RESCIND_LEDGER_DSN", callback=_validate_dsn, help="A worker's DSN.")
+        str, typer.Option(envvar="RESCIND_LEDGER_DSN", callback=_validate_dsn, description="A worker's DSN.")
     ],
-    file: Annotated[Path, typer.Argument(help="The file to create; - writes to standard output.")] = Path(
-        "-"
-    ),
-    older_than: Annotated[str | None, typer.Option(help=_AGE_HELP)] = None,
+    file: Annotated[
+        Path, typer.Argument(description="The file to create; - writes to standard output.")
+    ] = Path("-"),
+    older_than: Annotated[str | None, typer.Option(description=_AGE_HELP)] = None,
     saga: _PrefixOption = "",
     *,
     as_json: JsonOption = False,
@@ -217,14 +219,16 @@ def purge_ledger(
     dsn: Annotated[
         str,
         typer.Option(
-            envvar="RESCIND_LEDGER_ADMIN_DSN", callback=_validate_dsn, help="An administrator's DSN."
+            envvar="RESCIND_LEDGER_ADMIN_DSN", callback=_validate_dsn, description="An administrator's DSN."
         ),
     ],
-    older_than: Annotated[str, typer.Option(help=_AGE_HELP)],
+    older_than: Annotated[str, typer.Option(description=_AGE_HELP)],
     saga: _PrefixOption = "",
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Count the sagas and change nothing.")] = False,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", description="Count the sagas and change nothing.")
+    ] = False,
     batch_size: Annotated[
-        int, typer.Option(min=1, max=MAX_BATCH_SIZE, help="Maximum sagas per transaction.")
+        int, typer.Option(ge=1, le=MAX_BATCH_SIZE, description="Maximum sagas per transaction.")
     ] = DEFAULT_BATCH_SIZE,
     as_json: JsonOption = False,
 ) -> None:

@@ -46,23 +46,28 @@ def add_list_command(
         *,
         status: Annotated[
             list[str] | None,
-            typer.Option("--status", metavar="STATUS", help=f"Repeatable. One of: {', '.join(SagaStatus)}."),
+            typer.Option(
+                "--status", metavar="STATUS", description=f"Repeatable. One of: {', '.join(SagaStatus)}."
+            ),
         ] = None,
         workflow_type: Annotated[
-            str | None, typer.Option("--type", "--workflow-type", help="The workflow's type.")
+            str | None, typer.Option("--type", "--workflow-type", description="The workflow's type.")
         ] = None,
-        tool: Annotated[str | None, typer.Option(help="The tool of any of the saga's steps.")] = None,
+        tool: Annotated[str | None, typer.Option(description="The tool of any of the saga's steps.")] = None,
         reference: Annotated[
-            str | None, typer.Option(help="The saga's reference, or a word of it that contains a digit.")
+            str | None,
+            typer.Option(description="The saga's reference, or a word of it that contains a digit."),
         ] = None,
         since: Annotated[
-            str | None, typer.Option(help="Started since an age (2h, 7d) or a time (2026-01-31T14:00, UTC).")
+            str | None,
+            typer.Option(description="Started since an age (2h, 7d) or a time (2026-01-31T14:00, UTC)."),
         ] = None,
-        until: Annotated[str | None, typer.Option(help="Started before an age or a time.")] = None,
+        until: Annotated[str | None, typer.Option(description="Started before an age or a time.")] = None,
         after: Annotated[
-            str | None, typer.Option(metavar="SAGA", help="Continue after this saga, the last of a page.")
+            str | None,
+            typer.Option(metavar="SAGA", description="Continue after this saga, the last of a page."),
         ] = None,
-        limit: Annotated[int, typer.Option(min=1, help="Maximum number of sagas, newest first.")] = 20,
+        limit: Annotated[int, typer.Option(ge=1, description="Maximum number of sagas, newest first.")] = 20,
         as_json: JsonOption = False,
     ) -> None:
         """List recent sagas, or those that match all of the given filters.

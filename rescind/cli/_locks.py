@@ -34,17 +34,17 @@ def add_locks_command(app: typer.Typer, connect: ServerConnector, ledger: Callab
     @app.command(rich_help_panel=HelpPanel.INSPECT)
     def locks(
         resource: Annotated[
-            str | None, typer.Argument(help="Only this resource, its parents and children.")
+            str | None, typer.Argument(description="Only this resource, its parents and children.")
         ] = None,
         *,
         release: Annotated[
             str | None,
-            typer.Option(metavar="SAGA", help="Take RESOURCE's locks from this holder. Needs --note."),
+            typer.Option(metavar="SAGA", description="Take RESOURCE's locks from this holder. Needs --note."),
         ] = None,
         note: NoteOption = None,
         who: WhoOption = None,
         key: KeyOption = None,
-        limit: Annotated[int, typer.Option(min=1, max=100_000, help="Maximum number of rows.")] = 1000,
+        limit: Annotated[int, typer.Option(ge=1, le=100_000, description="Maximum number of rows.")] = 1000,
         as_json: JsonOption = False,
     ) -> None:
         """List the sagas that have or wait for resource locks.

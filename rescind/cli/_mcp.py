@@ -42,52 +42,59 @@ def _validate_timeout(seconds: float) -> float:
 
 
 _TimeoutOption = Annotated[
-    float, typer.Option(callback=_validate_timeout, help="Seconds for which a call may wait to be sent.")
+    float,
+    typer.Option(callback=_validate_timeout, description="Seconds for which a call may wait to be sent."),
 ]
 _PrefixOption = Annotated[
     str | None,
-    typer.Option(metavar="NAME", help="Prefix for the proxy's own tools, as in NAME_rescind_undo."),
+    typer.Option(metavar="NAME", description="Prefix for the proxy's own tools, as in NAME_rescind_undo."),
 ]
 _IgnoreEnvOption = Annotated[
     list[str] | None,
-    typer.Option(metavar="VARIABLE", help="Keep the history when this variable's value changes. Repeatable."),
+    typer.Option(
+        metavar="VARIABLE", description="Keep the history when this variable's value changes. Repeatable."
+    ),
 ]
 
 
 def proxy(
     command: Annotated[
         list[str] | None,
-        typer.Argument(metavar="COMMAND", help="The server's command and arguments, after --."),
+        typer.Argument(metavar="COMMAND", description="The server's command and arguments, after --."),
     ] = None,
     *,
-    url: Annotated[str | None, typer.Option(help="A streamable HTTP server, instead of a command.")] = None,
+    url: Annotated[
+        str | None, typer.Option(description="A streamable HTTP server, instead of a command.")
+    ] = None,
     header: Annotated[
         list[str] | None,
         typer.Option(
-            metavar="NAME=VARIABLE", help="HTTP header, read from an environment variable. Repeatable."
+            metavar="NAME=VARIABLE", description="HTTP header, read from an environment variable. Repeatable."
         ),
     ] = None,
     declaration: Annotated[
         Path | None,
-        typer.Option(help="YAML file of compensations. Default: a bundled one."),
+        typer.Option(description="YAML file of compensations. Default: a bundled one."),
     ] = None,
     bundled: Annotated[
-        bool, typer.Option(help="Use a bundled declaration if one matches the server.")
+        bool, typer.Option(description="Use a bundled declaration if one matches the server.")
     ] = True,
     trust_read_only_hints: Annotated[
         bool,
         typer.Option(
-            "--trust-read-only-hints", help="Do not record undeclared tools that claim to be read-only."
+            "--trust-read-only-hints",
+            description="Do not record undeclared tools that claim to be read-only.",
         ),
     ] = False,
     allow_irreversible: Annotated[
         bool,
         typer.Option(
-            "--allow-irreversible", help="Send a write that could not be undone, instead of refusing it."
+            "--allow-irreversible",
+            description="Send a write that could not be undone, instead of refusing it.",
         ),
     ] = False,
     name: Annotated[
-        str | None, typer.Option(help="Keep a separate history of writes under this name.")
+        str | None, typer.Option(description="Keep a separate history of writes under this name.")
     ] = None,
     prefix: _PrefixOption = None,
     ignore_env: _IgnoreEnvOption = None,
@@ -130,7 +137,7 @@ def proxy(
         from rescind.mcp._upstream import UpstreamConfig  # noqa: PLC0415  (an optional layer)
         from rescind.mcp._upstream_source import UpstreamOptions  # noqa: PLC0415  (an optional layer)
 
-    async def serve(server: "ProxyServer") -> None:
+    async def serve(server: ProxyServer) -> None:
         """Check the options here, so that the client is told what is wrong with them."""
         _validate_target(command, url, header)
         header_variables = dict(map(_parse_header, header or ()))
@@ -166,9 +173,11 @@ def mcp_command(app: typer.Typer, tools: ToolLoader, *, command: str) -> None:
     @app.command(name="mcp", rich_help_panel=HelpPanel.RUN)
     def serve(
         *,
-        tool: Annotated[list[str] | None, typer.Option(help="Serve only this tool. Repeatable.")] = None,
+        tool: Annotated[
+            list[str] | None, typer.Option(description="Serve only this tool. Repeatable.")
+        ] = None,
         name: Annotated[
-            str, typer.Option(help="Name of the history, within the current folder.")
+            str, typer.Option(description="Name of the history, within the current folder.")
         ] = "catalogue",
         prefix: _PrefixOption = None,
         ignore_env: _IgnoreEnvOption = None,
@@ -237,7 +246,7 @@ def _require_mcp_extra() -> Generator[None]:
         ) from None
 
 
-def _serve_and_exit(serve: Callable[["ProxyServer"], Awaitable[None]], timeout: float) -> NoReturn:
+def _serve_and_exit(serve: Callable[[ProxyServer], Awaitable[None]], timeout: float) -> NoReturn:
     """Serve, then exit from inside the event loop: the thread that reads standard input cannot be joined."""
     from rescind.mcp._server import ProxyServer  # noqa: PLC0415  (an optional layer)
 

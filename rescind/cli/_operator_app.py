@@ -47,7 +47,7 @@ def create_operator_app(
         cls=_PanelOrderedGroup,
         add_completion=False,
         no_args_is_help=True,
-        help=help,
+        description=help,
         pretty_exceptions_enable=False,
     )
 

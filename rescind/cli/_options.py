@@ -5,31 +5,33 @@ import json
 from collections.abc import Callable
 from enum import StrEnum
 from pathlib import Path
-from typing import Annotated, Any, TypeAlias, TypeVar
+from typing import Annotated, Any, TypeAlias
 
 import typer
 from typer.core import TyperGroup
 
 from rescind._operator._errors import ExitCode, Stopped
 
-_ValueT = TypeVar("_ValueT")
-
-SagaArgument: TypeAlias = Annotated[str, typer.Argument(metavar="SAGA", help="Workflow ID or full saga ID.")]
-JsonOption: TypeAlias = Annotated[bool, typer.Option("--json", help="Print JSON.")]
+SagaArgument: TypeAlias = Annotated[
+    str, typer.Argument(metavar="SAGA", description="Workflow ID or full saga ID.")
+]
+JsonOption: TypeAlias = Annotated[bool, typer.Option("--json", description="Print JSON.")]
 WhoOption: TypeAlias = Annotated[
     str | None,
     typer.Option(
-        help="Your name, for the journal. A verified identity replaces it. Default: your login name."
+        description="Your name, for the journal. A verified identity replaces it. Default: your login name."
     ),
 ]
 KeyOption: TypeAlias = Annotated[
     Path | None,
-    typer.Option(help="SSH key that signs the decision. Default: RESCIND_SSH_KEY, then the keys in ~/.ssh."),
+    typer.Option(
+        description="SSH key that signs the decision. Default: RESCIND_SSH_KEY, then the keys in ~/.ssh."
+    ),
 ]
 PreApproveOption: TypeAlias = Annotated[
-    list[str] | None, typer.Option(help="Irreversible tool that may run without approval. Repeatable.")
+    list[str] | None, typer.Option(description="Irreversible tool that may run without approval. Repeatable.")
 ]
-NoteOption: TypeAlias = Annotated[str | None, typer.Option(help="Comment for the journal.")]
+NoteOption: TypeAlias = Annotated[str | None, typer.Option(description="Comment for the journal.")]
 
 
 class HelpPanel(StrEnum):
@@ -64,7 +66,7 @@ def _hide_flag_types(params: list[Any]) -> list[Any]:
     return params
 
 
-def parse_option(parse: Callable[[str], _ValueT], text: str, option: str) -> _ValueT:
+def parse_option[ValueT](parse: Callable[[str], ValueT], text: str, option: str) -> ValueT:
     """Parse an option's value, and turn a `ValueError` into a usage error."""
     try:
         return parse(text)
@@ -81,6 +83,6 @@ def get_login_name() -> str:
     """Return the current user's login name, or raise `Stopped` if it is unknown."""
     try:
         return getpass.getuser()
-    except (OSError, KeyError):
+    except OSError, KeyError:
         message = "Cannot determine your login name. Nothing was sent. Pass --who."
         raise Stopped(message, ExitCode.BAD_INPUT) from None

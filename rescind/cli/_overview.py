@@ -56,7 +56,7 @@ _SUMMARIES = {
 def handle_global_options(
     context: typer.Context,
     *,
-    version: Annotated[bool, typer.Option("--version", help="Print the version and exit.")] = False,
+    version: Annotated[bool, typer.Option("--version", description="Print the version and exit.")] = False,
 ) -> None:
     """Handle the options that precede the command name."""
     if version:
@@ -74,11 +74,11 @@ def create_overview_app() -> typer.Typer:
         cls=CommandGroup,
         add_completion=False,
         no_args_is_help=True,
-        help=DESCRIPTION,
+        description=DESCRIPTION,
         pretty_exceptions_enable=False,
     )
     app.callback(invoke_without_command=True)(handle_global_options)
     for panel, summaries in _SUMMARIES.items():
         for name, summary in summaries.items():
-            app.command(name, help=summary, rich_help_panel=panel)(lambda: None)
+            app.command(name, description=summary, rich_help_panel=panel)(lambda: None)
     return app

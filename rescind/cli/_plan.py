@@ -1,7 +1,5 @@
 """The `plan` command, which validates, previews and runs a plan."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Sequence
@@ -48,15 +46,23 @@ def plan_command(
 
     @app.command(name="plan", rich_help_panel=HelpPanel.RUN)
     def run_plan(
-        file: Annotated[Path, typer.Argument(help="The plan, as JSON or YAML; - is standard input.")],
+        file: Annotated[Path, typer.Argument(description="The plan, as JSON or YAML; - is standard input.")],
         *,
-        dry_run: Annotated[bool, typer.Option("--dry-run", help="Preview the steps; run nothing.")] = False,
-        as_json: Annotated[bool, typer.Option("--json", help="Print the preview or errors as JSON.")] = False,
+        dry_run: Annotated[
+            bool, typer.Option("--dry-run", description="Preview the steps; run nothing.")
+        ] = False,
+        as_json: Annotated[
+            bool, typer.Option("--json", description="Print the preview or errors as JSON.")
+        ] = False,
         pre_approve: PreApproveOption = None,
-        workflow_id: Annotated[str | None, typer.Option(help="Workflow ID. Default: plan-FILENAME.")] = None,
-        task_queue: Annotated[str, typer.Option(help="The task queue that the workers poll.")] = "rescind",
+        workflow_id: Annotated[
+            str | None, typer.Option(description="Workflow ID. Default: plan-FILENAME.")
+        ] = None,
+        task_queue: Annotated[
+            str, typer.Option(description="The task queue that the workers poll.")
+        ] = "rescind",
         parallel_undo: Annotated[
-            bool, typer.Option("--parallel-undo", help="Undo independent steps concurrently.")
+            bool, typer.Option("--parallel-undo", description="Undo independent steps concurrently.")
         ] = False,
         again: Again = False,
     ) -> None:

@@ -1,7 +1,5 @@
 """Finds earlier sagas with the same workflow ID, so that none is repeated or overlooked by accident."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer
@@ -17,7 +15,9 @@ from rescind._operator._errors import Stopped
 from rescind._operator._find_saga import open_ledger
 from rescind.cli._confirmation import require_confirmation
 
-Again = Annotated[bool, typer.Option("--again", help="Run even if this workflow ID has already completed.")]
+Again = Annotated[
+    bool, typer.Option("--again", description="Run even if this workflow ID has already completed.")
+]
 """The `--again` option, for commands that start a saga."""
 
 

@@ -1,7 +1,5 @@
 """Escapes untrusted text and lays it out for the terminal."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

@@ -49,10 +49,12 @@ _EXPORTERS: dict[ExportFormat, Callable[[Iterable[CatalogueEntry]], list[dict[st
 }
 
 
-_NamesArgument = Annotated[list[str] | None, typer.Argument(metavar="[TOOL]...", help="Tools to show.")]
-_JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON, including schemas.")]
+_NamesArgument = Annotated[
+    list[str] | None, typer.Argument(metavar="[TOOL]...", description="Tools to show.")
+]
+_JsonOption = Annotated[bool, typer.Option("--json", description="Print JSON, including schemas.")]
 _FormatOption = Annotated[
-    ExportFormat | None, typer.Option("--format", help="Export definitions for an API.")
+    ExportFormat | None, typer.Option("--format", description="Export definitions for an API.")
 ]
 
 

@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Generic, Literal
+from typing import Literal
 
 from pydantic import AwareDatetime, BaseModel, Field
 from starlette.exceptions import HTTPException
@@ -25,7 +25,7 @@ from rescind._operator._bulk_retry import (
     format_retry_title,
     list_retry_targets,
 )
-from rescind._operator._bulk_run import BulkResult, BulkRun, TargetT
+from rescind._operator._bulk_run import BulkResult, BulkRun, BulkTarget
 from rescind._operator._cases import CaseKind, compute_case_id, format_count, list_cases
 from rescind._operator._connection import Server, fetch_namespace_id
 from rescind._operator._tool_names import resolve_ledger_tool
@@ -68,7 +68,7 @@ class _BulkForm(_Scope):
 
 
 @dataclass(frozen=True)
-class _BulkPages(Generic[TargetT]):
+class _BulkPages[TargetT: BulkTarget]:
     """The preview and the progress page of one bulk action."""
 
     verb: Literal["retry", "resume"]
@@ -224,7 +224,7 @@ def _hash_changes(targets: Sequence[object]) -> str | None:
     return hashlib.sha256("".join(changes).encode()).hexdigest()[:32] if changes else None
 
 
-async def _stream_page(
+async def _stream_page[TargetT: BulkTarget](
     page: bytes, bulk: BulkRun[TargetT], targets: Sequence[TargetT], remaining: str
 ) -> AsyncGenerator[bytes | str]:
     start, _, end = page.partition(_RESULTS_MARKER)

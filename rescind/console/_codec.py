@@ -66,7 +66,7 @@ def _require_access(config: ConsoleConfig, request: Request, origins: list[str],
 def _parse_payloads(body: bytes) -> Payloads:
     try:
         return json_format.Parse(body, Payloads(), ignore_unknown_fields=True)
-    except (json_format.ParseError, ValueError):
+    except json_format.ParseError, ValueError:
         raise HTTPException(400, 'Expected a JSON object of the form {"payloads": [...]}.') from None
 
 

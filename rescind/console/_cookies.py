@@ -4,7 +4,6 @@ import hashlib
 import secrets
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Generic, TypeVar
 from urllib.parse import urlsplit
 
 from itsdangerous import BadData, URLSafeTimedSerializer
@@ -15,8 +14,6 @@ from starlette.responses import Response
 
 from rescind.console._config import ConsoleConfig
 
-ModelT = TypeVar("ModelT", bound=BaseModel)
-
 _MAX_COOKIE_CHARS = 3900  # browsers drop a cookie whose name and value exceed 4,096 bytes
 
 
@@ -26,7 +23,7 @@ def get_cookie_prefix(config: ConsoleConfig) -> str:
 
 
 @dataclass(frozen=True)
-class SignedCookie(Generic[ModelT]):
+class SignedCookie[ModelT: BaseModel]:
     """One kind of cookie. The browser can read its content but not change it, and scripts can do neither."""
 
     kind: str
@@ -39,7 +36,7 @@ class SignedCookie(Generic[ModelT]):
         try:
             content = self._build_serializer(config).loads(value, max_age=int(self.lifetime.total_seconds()))
             return self.model.model_validate(content)
-        except (BadData, ValidationError):
+        except BadData, ValidationError:
             return None
 
     def write(self, config: ConsoleConfig, response: Response, content: ModelT, suffix: str = "") -> None:

@@ -3,7 +3,6 @@
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import TypeVar
 
 from pydantic import BaseModel, ValidationError
 from starlette.exceptions import HTTPException
@@ -19,8 +18,6 @@ from rescind.console._drafts import Draft
 from rescind.console._rendering import TEMPLATES
 from rescind.identity import LoginVerifier
 
-ModelT = TypeVar("ModelT", bound=BaseModel)
-
 _MAX_NOTICE_CHARS = 600
 
 
@@ -35,7 +32,7 @@ class Visit:
     verifier: LoginVerifier | None
     draft: Draft = field(default_factory=Draft)
 
-    def parse(self, model: type[ModelT], form: dict[str, str] | None = None) -> ModelT:
+    def parse[ModelT: BaseModel](self, model: type[ModelT], form: dict[str, str] | None = None) -> ModelT:
         """Validate the query parameters together with a form's fields, or raise `HTTPException`."""
         try:
             return model.model_validate({**self.request.query_params, **(form or {})})
@@ -59,7 +56,7 @@ class Visit:
         return response
 
     async def show_draft(
-        self, show_page: Callable[["Visit"], Awaitable[Response]], query: str, draft: Draft, status: int
+        self, show_page: Callable[[Visit], Awaitable[Response]], query: str, draft: Draft, status: int
     ) -> Response | None:
         """Return the page for `query` with a refused form filled in, or None if the page does not have that form.
 

@@ -49,7 +49,7 @@ class Evidence:
             return AttemptOutcome.UNKNOWN
         return AttemptOutcome.NOTHING if self.try_again else AttemptOutcome.REFUSED
 
-    def after(self, seconds: float | None) -> "Evidence":
+    def after(self, seconds: float | None) -> Evidence:
         """Return a copy with `retry_after` set to `seconds`."""
         return replace(self, retry_after=seconds)
 
@@ -163,7 +163,7 @@ def run_classifier(error: BaseException, proves: Proves) -> Evidence | None:
 
 
 @contextmanager
-def before_writing(proves: Proves) -> Generator[None, None, None]:
+def before_writing(proves: Proves) -> Generator[None]:
     """Mark a block of a forward activity as read-only, so that its errors count as having had no effect.
 
     Args:

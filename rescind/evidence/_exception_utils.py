@@ -3,14 +3,12 @@
 import traceback
 from collections.abc import Iterator
 from types import FrameType
-from typing import TypeVar, cast
-
-ErrorT = TypeVar("ErrorT", bound=Exception)
+from typing import cast
 
 _STAND_IN_ATTRIBUTE = "rescind_is_stand_in"
 
 
-def mark_stand_in(error: ErrorT) -> ErrorT:
+def mark_stand_in[ErrorT: Exception](error: ErrorT) -> ErrorT:
     """Mark an error that takes the place of a call's outcome, such as a timeout. Its type stays, for retry policies."""
     vars(error)[_STAND_IN_ATTRIBUTE] = True
     return error

@@ -50,7 +50,7 @@ def _verify_lines(lines: Iterator[bytes], verified: Verified) -> str | None:
                 return "the first line is not the header of an export that this release can read"
             if record["type"] == "saga":
                 verified.add(object_decoder(StoredSagaRows)(line))
-        except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+        except ValueError, LookupError, TypeError, AttributeError, RecursionError:
             return f"line {number} is truncated, malformed or nested too deeply (the limit is 200 levels)"
         if record["type"] == "end":
             return _check_trailer(line, ExportWriter.format_trailer(number - 2, digest.hexdigest()), lines)

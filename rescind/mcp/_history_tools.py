@@ -5,7 +5,7 @@ import json
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import asynccontextmanager, suppress
 from datetime import UTC
-from typing import Annotated, Self, TypeVar
+from typing import Annotated, Self
 
 from pydantic import BaseModel, Field, ValidationError, model_validator
 
@@ -30,7 +30,6 @@ _MAX_LISTED_CHECKPOINTS = 20
 _MAX_RESULT_CHARS = 20_000
 
 ChangeId = Annotated[str, Field(pattern=f"^{CHANGE_ID_PATTERN}$")]
-ArgumentsT = TypeVar("ArgumentsT", bound=BaseModel)
 
 
 class _Arguments(BaseModel, extra="forbid", strict=True):
@@ -313,7 +312,7 @@ class HistoryTools:
         )
 
 
-def _parse(model: type[ArgumentsT], call: ToolCall) -> ArgumentsT:
+def _parse[ArgumentsT: BaseModel](model: type[ArgumentsT], call: ToolCall) -> ArgumentsT:
     try:
         return model.model_validate(call.arguments)
     except ValidationError as error:

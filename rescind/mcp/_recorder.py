@@ -68,7 +68,7 @@ class Recorder:
         on_connect: Functions that get each connection before any write uses it. Add them just as early.
     """
 
-    def __init__(self, upstream_id: str, tools: Sequence[Tool[Any, Any]], guard: "WriteGuard") -> None:
+    def __init__(self, upstream_id: str, tools: Sequence[Tool[Any, Any]], guard: WriteGuard) -> None:
         self.task_queue = format_task_queue(upstream_id)
         self.prefix = format_workflow_prefix(upstream_id)
         self.activities: list[Callable[..., Any]] = [_keep_polling]

@@ -14,7 +14,7 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from datetime import datetime, timedelta
 from pathlib import Path
-from typing import IO, Self, TypeVar
+from typing import IO, Self
 
 from pydantic import BaseModel
 
@@ -24,7 +24,6 @@ from rescind.mcp._write_lock import WriteLock
 CHANGE_ID_PATTERN = r"[0-9a-z]{9}-[0-9a-z]{6}"
 """The time in milliseconds, in base 36, and the session. Checkpoints have the same form."""
 
-RecordT = TypeVar("RecordT", bound=BaseModel)
 
 _DIGITS = string.digits + string.ascii_lowercase
 _TIME_DIGITS = 9
@@ -287,7 +286,7 @@ def _append_record(path: Path, session: str, record: BaseModel) -> None:
         file.write(f"\n{json.dumps({session: record.model_dump()})}")
 
 
-def _read_records(path: Path, model: type[RecordT]) -> dict[str, RecordT]:
+def _read_records[RecordT: BaseModel](path: Path, model: type[RecordT]) -> dict[str, RecordT]:
     found = dict[str, RecordT]()
     for line in (_read_file(path) or "").splitlines():
         with suppress(ValueError):  # a power failure cut the line short

@@ -45,7 +45,7 @@ class PlannedUndo:
         """Replace the expectation, whose diff then no longer holds."""
         self.result = Inspection(call=self.result.call, status=status, detail=detail, saved=self.result.saved)
 
-    def skip_if_dependent(self, kept: Sequence["PlannedUndo"]) -> bool:
+    def skip_if_dependent(self, kept: Sequence[PlannedUndo]) -> bool:
         """Skip the change if a newer one to the same resource is kept, and return whether it was skipped."""
         for newer in kept:
             if newer.saga == self.newer_saga or has_overlap(newer.resources, self.resources):

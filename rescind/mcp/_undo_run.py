@@ -9,7 +9,7 @@ import uuid
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 from temporalio.client import Client, WorkflowFailureError
 from temporalio.exceptions import ApplicationError
@@ -30,8 +30,6 @@ from rescind.mcp._undo_plan import ATTEMPTED_STATUSES, PlannedUndo, complete_pla
 from rescind.mcp._workflows import InspectInput, Inspection, InspectWorkflow, UndoWorkflow
 from rescind.mcp._write_lock import Roster, WriteLock
 from rescind.plans import redact_secrets
-
-T = TypeVar("T")
 
 ProgressHandler: TypeAlias = Callable[[int, int, str], Awaitable[None]]
 """Receives the number of finished changes, their total and a message."""
@@ -286,7 +284,7 @@ class UndoRun:
         )
         return await self._wait_with_worker(upstream, inspection)
 
-    async def _wait_with_worker(self, upstream: str, work: Coroutine[Any, Any, T]) -> T:
+    async def _wait_with_worker[T](self, upstream: str, work: Coroutine[Any, Any, T]) -> T:
         """Await a workflow. The client whose proxy was to run it may close at any time."""
         task = asyncio.create_task(work)
         try:

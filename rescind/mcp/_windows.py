@@ -60,10 +60,10 @@ class _Client:
     processes: set[str]
     beside: set[str]
 
-    def was_open_with(self, other: "_Client") -> bool:
+    def was_open_with(self, other: _Client) -> bool:
         return bool(self.beside & other.processes or other.beside & self.processes)
 
-    def take_over(self, earlier: "_Client") -> None:
+    def take_over(self, earlier: _Client) -> None:
         self.id = earlier.id
         self.sessions |= earlier.sessions
         self.processes |= earlier.processes

@@ -3,8 +3,6 @@
 The request accepts whatever a converter can decode, because it also holds workflows' own calls and stored requests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import is_dataclass

@@ -1,7 +1,5 @@
 """Detects and parses JSON or YAML documents."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Formats Pydantic validation errors for users, with examples instead of regular expressions."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
@@ -130,7 +128,7 @@ def _get_schema_or_empty(model: type[BaseModel]) -> dict[str, Any]:
         return (build_declared_model(model) or model).model_json_schema(
             schema_generator=_SchemaWithStrictness
         )
-    except (PydanticUserError, TypeError):  # a field type has no JSON Schema, or an override takes no options
+    except PydanticUserError, TypeError:  # a field type has no JSON Schema, or an override takes no options
         return {}
 
 

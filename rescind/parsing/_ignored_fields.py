@@ -12,8 +12,6 @@ too. That is why a preview only warns. The same can happen in an argument with s
 that size, the search may also miss a misspelt field in a model whose validator sees the raw input.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import fields, is_dataclass

@@ -1,7 +1,5 @@
 """Strict JSON parsing that rejects duplicate keys, NaN and overflowing numbers."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -1,7 +1,5 @@
 """Gives equal calls equal requests, so that a stated default such as `seats: 1` does not hide a repeat."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from pydantic import BaseModel, JsonValue

@@ -1,7 +1,5 @@
 """Maps value paths to their line numbers and source text."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, TypeAlias

@@ -1,7 +1,5 @@
 """Converts other spellings of a value to the standard one. A spelling that has two meanings is left as it is."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -1,7 +1,5 @@
 """Finds template placeholders and lone surrogates in JSON values."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import NamedTuple

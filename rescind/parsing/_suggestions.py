@@ -1,7 +1,5 @@
 """Suggests corrections for misspelled names."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterable
 from difflib import get_close_matches

@@ -4,8 +4,6 @@ This is separate from the models and from `validate_new_input`, because workflow
 in a workflow's history must be rejected again on replay, so a workflow uses this module only behind a patch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import Any, TypeAlias, cast
 
@@ -25,7 +23,7 @@ from rescind.parsing._error_messages import (
     format_input_value,
 )
 from rescind.parsing._source_map import ValuePath
-from rescind.parsing._validate_input import ModelT, validate_new_input
+from rescind.parsing._validate_input import validate_new_input
 
 _MAX_PASSES = 3
 """A conversion can reveal another error, such as a date in the object that has just been put in a list."""
@@ -64,7 +62,7 @@ class TypedInput:
         self._reasons: dict[ValuePath, str] = {}
         self.decimals: dict[ValuePath, int | None] = {}
 
-    def validate(
+    def validate[ModelT: BaseModel](
         self, model: type[ModelT], value: JsonValue, path: ValuePath = (), durations: Collection[str] = ()
     ) -> ModelT:
         """Like `validate_new_input`, but accept other spellings."""

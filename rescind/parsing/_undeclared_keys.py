@@ -3,17 +3,13 @@
 It reads Pydantic's core schema, because a JSON Schema shows only one alias of a field, and no validators.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from pydantic import JsonValue
 
 from rescind.parsing._schema_walker import Schema
 from rescind.parsing._source_map import ValuePath
-
-_MemberT = TypeVar("_MemberT")
 
 _MAX_VISITS = 10_000
 """The search runs in workflow code, so it ends after this many values."""
@@ -67,7 +63,7 @@ class KeyFinder:
         self._visits = 0
         return self._visit(value, [self._root], ())
 
-    def _limit_visits(self, members: Iterable[_MemberT]) -> Iterator[_MemberT]:
+    def _limit_visits[MemberT](self, members: Iterable[MemberT]) -> Iterator[MemberT]:
         for member in members:
             if self._visits >= _MAX_VISITS:
                 return

@@ -1,21 +1,15 @@
 """Validates new input without numeric or boolean coercion."""
 
-from __future__ import annotations
-
-from typing import TypeVar
-
 from pydantic import BaseModel, JsonValue, ValidationError
 from pydantic_core import to_json
 
 from rescind._core.contract._models import NEW
 
-ModelT = TypeVar("ModelT", bound=BaseModel)
-
 _COERCION_ERROR_TYPES = frozenset({"int_type", "int_from_float", "float_type", "bool_type"})
 """Errors that lax mode would hide by coercion: 42.00 to 42, true to 1, "yes" to true."""
 
 
-def validate_new_input(model: type[ModelT], plain: JsonValue) -> ModelT:
+def validate_new_input[ModelT: BaseModel](model: type[ModelT], plain: JsonValue) -> ModelT:
     """Validate a JSON value as new input, without coercing numbers or booleans.
 
     Raises:

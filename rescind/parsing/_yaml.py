@@ -4,8 +4,6 @@ libyaml parses the text, and this module assigns the types. ruamel.yaml was much
 keys.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Iterator

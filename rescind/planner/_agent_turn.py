@@ -1,7 +1,5 @@
 """Requests an agent's next turn from the model. It runs no tool calls."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The activity that requests one plan from the model and validates it. It runs no steps."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any

@@ -4,8 +4,6 @@ Only pydantic-ai's model layer is used. Its tool loop would run steps outside th
 retries. The base URL comes only from the environment, so workflow input cannot send an API key to another endpoint.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Generator
 from contextlib import asynccontextmanager, contextmanager

@@ -1,7 +1,5 @@
 """What a model is told. Whatever changes between requests comes last, so that providers can cache the rest."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """Runs the planner on a temporary worker, so that the API key stays in the calling process."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import AsyncGenerator, Iterable

@@ -5,8 +5,6 @@ cannot inspect anything before it plans. By default, a plan may have only one ir
 fail after the first has happened.
 """
 
-from __future__ import annotations
-
 from pydantic import ValidationError
 from temporalio import workflow
 

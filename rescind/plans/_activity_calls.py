@@ -4,8 +4,6 @@ Workflows run these checks. They leave an acceptable request as it is, because a
 digest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import cast
 

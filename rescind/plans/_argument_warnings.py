@@ -1,7 +1,5 @@
 """Finds a plan's arguments that a tool accepts, but that would not reach it as their author expects."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from pydantic import JsonValue

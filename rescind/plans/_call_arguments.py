@@ -1,7 +1,5 @@
 """Converts the arguments of a model's call back from the forms that providers' schemas require."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Runs a plan's steps in a saga, concurrently if possible, and applies their fallbacks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Parses and resolves the `$ref`, `$join` and `$literal` expressions in step arguments."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 

@@ -3,8 +3,6 @@
 Each irreversible step gets a stage of its own, because delaying it by adding dependencies could create cycles.
 """
 
-from __future__ import annotations
-
 import heapq
 import re
 from collections import defaultdict

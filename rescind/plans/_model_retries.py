@@ -5,8 +5,6 @@ workflow states its choice in the activity's retry policy, where `limit_retries`
 policy.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Generator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ A provider compiles a schema to a grammar, and rejects or ignores one that it ca
 patterns and on long lengths, and reads the empty schema as "an object". Gemini rejects large array limits.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from pydantic_core import to_json

@@ -1,10 +1,7 @@
 """Parses a JSON value into a plan, one step at a time so that all errors are collected."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from pydantic import BaseModel, JsonValue, ValidationError
 from pydantic_core import ErrorDetails, to_json
@@ -27,7 +24,6 @@ from rescind.plans._plan import (
 
 MAX_PLAN_DEPTH = 32
 _DURATION_FIELDS = ("timeout", "undo_within")
-ModelT = TypeVar("ModelT", bound=BaseModel)
 
 
 @dataclass(slots=True)
@@ -104,7 +100,7 @@ def _measure_json_bytes(data: JsonValue) -> int | None:
         return None
 
 
-def _parse_model(
+def _parse_model[ModelT: BaseModel](
     model: type[ModelT], data: JsonValue, path: ValuePath, parsed: ParsedPlan, suggest: Nearest
 ) -> ModelT | None:
     try:

@@ -7,8 +7,6 @@ The step itself records that a model chose its request. A plan passes through fi
 step.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from pydantic import BaseModel

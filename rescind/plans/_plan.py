@@ -1,7 +1,5 @@
 """The plan data model."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import StrEnum
 from typing import Annotated, Literal, TypeAlias

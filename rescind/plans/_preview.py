@@ -1,7 +1,5 @@
 """Dry runs: each step's action and undo, and the consequences of its failure."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterable, Sequence
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """A no-op tool that makes a replan a saga step, so that it is displayed, approved and recorded like any other."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from pydantic import Field

@@ -1,7 +1,5 @@
 """JSON Schema generation and assignability checks. Undecidable cases pass and are validated at run time."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """Exports tool definitions in the OpenAI, Anthropic and MCP formats."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """The workflow that runs any plan as a saga."""
 
-from __future__ import annotations
-
 from pydantic import ValidationError
 from pydantic_core import to_json
 from temporalio import workflow

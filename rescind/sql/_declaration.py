@@ -1,31 +1,21 @@
 """`undoable_transaction`: turns two functions on a transaction into activities, and declares them as a step."""
 
-from __future__ import annotations
-
 import inspect
-import sys
 import typing
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from types import SimpleNamespace
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, cast
 
 from temporalio import activity
 
 from rescind import Tool, ToolRefused, undoable
+from rescind._core.contract._activity_checks import read_signature
 from rescind.evidence import Refused
 from rescind.sql._markers import Change, Function, MarkerTable, classify_error
 from rescind.sql._table import DEFAULT_TABLE, quote_table
 from rescind.sql._transaction import CLIENTS, OTHER_DATABASES, is_django_connection, name_type
-
-DoT = TypeVar("DoT")
-UndoT = TypeVar("UndoT")
-P = ParamSpec("P")
-Q = ParamSpec("Q")
-
-_SIGNATURE_OPTIONS: dict[str, Any] = {"annotation_format": 3} if sys.version_info >= (3, 14) else {}
-"""3 is `annotationlib.Format.FORWARDREF`, which tolerates a type that is imported only for type checkers."""
 
 _FIXED_OPTIONS = {
     "lookup_by_key": True,
@@ -42,7 +32,7 @@ _UNSUPPORTED_OPTIONS = {
 
 
 @dataclass(frozen=True)
-class TransactionStep(Generic[DoT, UndoT]):
+class TransactionStep[DoT, UndoT]:
     """What `undoable_transaction` returns.
 
     Attributes:
@@ -61,7 +51,7 @@ class TransactionStep(Generic[DoT, UndoT]):
         return cast("list[Callable[..., Any]]", [self.do, self.undo])
 
 
-def undoable_transaction(
+def undoable_transaction[**P, DoT, **Q, UndoT](
     database: object,
     do: Callable[Concatenate[Any, P], DoT],
     *,
@@ -154,11 +144,7 @@ def _find_problems(
     if not name:
         yield "the function has no name; pass activity_name=..."
     for role, function in zip(("do", "undo"), functions, strict=True):
-        parameters = (
-            list(inspect.signature(function, **_SIGNATURE_OPTIONS).parameters.values())
-            if callable(function)
-            else []
-        )
+        parameters = list(read_signature(function).parameters.values()) if callable(function) else []
         if not parameters or any(item.kind > item.VAR_POSITIONAL for item in parameters):
             yield f"{role} must be a function with positional parameters, the first for the session or connection"
         elif inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
@@ -177,7 +163,7 @@ def _define_activity(
     markers: MarkerTable, call: Any, name: str, *, is_undo: bool = False
 ) -> tuple[Any, Function]:
     """Return an activity with the function's signature, without its first parameter."""
-    declared = inspect.signature(call, **_SIGNATURE_OPTIONS)
+    declared = read_signature(call)
     parameters = list(declared.parameters.values())[1:]
     annotations = {item.name: item.annotation for item in parameters} | {"return": declared.return_annotation}
     # The first parameter's type may be imported only for type checkers.

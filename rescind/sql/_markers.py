@@ -5,8 +5,6 @@ before-image, which the ledger rejects if the saga has given up on the attempt. 
 always holds the marker's lock, and a lookup that takes that lock needs no delay.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress

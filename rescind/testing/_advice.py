@@ -1,7 +1,5 @@
 """Names the statement of a declaration that a wrong external state shows to be false or missing."""
 
-from __future__ import annotations
-
 from rescind._core.adapters._declaration import get_adapter
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from rescind._core.adapters._step_kind import get_step_kind, has_state

@@ -1,7 +1,5 @@
 """The state and assertions that the conformance checks of one tool share."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable, Mapping
 from typing import Any, TypeGuard

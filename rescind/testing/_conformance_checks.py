@@ -1,7 +1,5 @@
 """The conformance checks of one step. Each returns a description of what it observed, or raises `CheckFailed`."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

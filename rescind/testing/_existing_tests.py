@@ -1,7 +1,5 @@
 """Lets tests that were written before a workflow had a saga run unchanged. See the fixture `rescind_test_plugin`."""
 
-from __future__ import annotations
-
 import dis
 import functools
 import inspect

@@ -4,8 +4,6 @@ A crash is an exception injected at an exact ledger statement, so a tool's `fina
 SIGKILL. Deadlines are advanced in SQL, which needs an administrator.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import inspect
@@ -17,7 +15,7 @@ from datetime import UTC, datetime, timedelta
 from enum import Enum, auto
 from functools import cached_property
 from itertools import count
-from typing import Any, TypeVar, Unpack
+from typing import Any, Unpack
 
 from pydantic import BaseModel, JsonValue
 from temporalio.converter import PayloadConverter
@@ -54,8 +52,6 @@ from rescind.evidence import Unproven
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import LedgerError
 from rescind.testing._lookup_watch import LookupWatch
-
-T = TypeVar("T")
 
 _MAX_RETRY_INTERVAL = timedelta(seconds=1)
 """Caps the tool's retry interval, since tests need no backoff."""
@@ -197,7 +193,7 @@ class CrashingRuntime(WorkerRuntime):
         """Expire the saga's in-flight deadlines instead of waiting for them."""
         try:
             await self.ledger._execute_with_retry(_EXPIRE_IN_FLIGHT_SQL, saga)  # pyright: ignore[reportPrivateUsage]  # noqa: SLF001  (meant for this harness)
-        except (LedgerUnavailable, LedgerNotInstalled):
+        except LedgerUnavailable, LedgerNotInstalled:
             raise
         except LedgerError as error:
             raise NoTestLedger(
@@ -447,7 +443,7 @@ class StepHarness:
     def _get_step_address(self) -> dict[str, Any]:
         return self.params.model_dump(exclude={"request", "approval"})
 
-    async def _retry_until_final(
+    async def _retry_until_final[T](
         self, attempt: Callable[[int], Coroutine[Any, Any, T]], retries: Retries
     ) -> T:
         """Retry as Temporal would, but without waiting for in-flight deadlines."""

@@ -1,7 +1,5 @@
 """The conformance checks of a tool's lookup."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from datetime import timedelta

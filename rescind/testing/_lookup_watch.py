@@ -1,7 +1,5 @@
 """Compares the external state before and after a tool's lookups, wherever the activity wrappers run them."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import asynccontextmanager
 

@@ -1,7 +1,5 @@
 """The conformance checks that involve another saga's effect or another instance of the provider."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass

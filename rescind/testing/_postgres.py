@@ -1,7 +1,5 @@
 """A temporary PostgreSQL server for tests."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path

@@ -4,8 +4,6 @@ Locks apply across namespaces, and only a saga's own server can show that its wo
 temporary server would therefore keep its locks for the rest of the session.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Generator

@@ -1,7 +1,5 @@
 """A temporary Temporal server for tests."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from contextlib import contextmanager
 

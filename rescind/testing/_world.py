@@ -1,7 +1,5 @@
 """Protocols through which checks inspect and modify the external state that a tool changes."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager
 from typing import Any, Protocol, runtime_checkable

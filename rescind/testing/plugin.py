@@ -1,13 +1,11 @@
 """The pytest fixtures for testing tools and sagas, and their types. pytest registers the fixtures automatically."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
 from temporalio.converter import DataConverter
 
-from rescind._core.contract._models import RequestT, ToolResultT
+from rescind._core.contract._models import Request, Result
 from rescind._core.contract._tool import Tool
 from rescind._core.protocol._conformance_report import Certificate
 from rescind.testing._world import World
@@ -38,7 +36,7 @@ __all__ = [
 class CheckTool(Protocol):
     """The type of the `rescind_check_tool` fixture: `check_tool`, bound to a ledger."""
 
-    def __call__(
+    def __call__[RequestT: Request, ToolResultT: Result](
         self,
         tool: Tool[RequestT, ToolResultT],
         request: RequestT | Callable[[], RequestT],

@@ -4,7 +4,7 @@ import functools
 import json
 import os
 from collections.abc import Callable, Mapping
-from typing import Annotated, Any, TypeAlias, TypeVar, cast
+from typing import Annotated, Any, TypeAlias, cast
 
 from pydantic import BaseModel, ConfigDict, Field, SecretStr, ValidationError
 from pydantic_core import ErrorDetails
@@ -14,9 +14,6 @@ from rescind.parsing import Unreadable
 from rescind.parsing._aliases import AliasFrom
 from rescind.parsing._document import parse_document
 from rescind.parsing._error_messages import explain_validation_error
-
-T = TypeVar("T")
-SettingsT = TypeVar("SettingsT", bound="ToolSettings")
 
 _LIBPQ_TARGET_VARIABLES = ("PGDATABASE", "PGHOST", "PGHOSTADDR", "PGSERVICE")
 _JSON_OBJECT_HINT = 'Use a JSON object with string values, such as {"app": "git@example.com:app.git"}'
@@ -121,7 +118,7 @@ FolderAlias: TypeAlias = Annotated[str, AliasFrom(lambda: settings().file_roots)
 WebhookAlias: TypeAlias = Annotated[str, AliasFrom(lambda: settings().webhooks)]
 
 
-def load_settings(model: type[SettingsT]) -> SettingsT:
+def load_settings[SettingsT: "ToolSettings"](model: type[SettingsT]) -> SettingsT:
     """Read `model` from the environment.
 
     Raises:
@@ -192,7 +189,7 @@ def _is_mapping_field(model: type[BaseModel], field: str) -> bool:
     return model.model_fields[field].default_factory is dict
 
 
-def get_configured_entry(kind: str, variable: str, configured: Mapping[str, T], alias: str) -> T:
+def get_configured_entry[T](kind: str, variable: str, configured: Mapping[str, T], alias: str) -> T:
     """Return the entry for `alias`, or raise `Refused` with the known aliases."""
     if alias in configured:
         return configured[alias]

@@ -24,8 +24,8 @@ class ChildSagaInput(BaseModel):
     """
 
     things: list[str]
-    child: "ChildSagaInput | None" = None
-    rest: "ChildSagaInput | None" = None
+    child: ChildSagaInput | None = None
+    rest: ChildSagaInput | None = None
     wait: bool = False
     fail_after: bool = False
     world: str = ""

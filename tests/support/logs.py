@@ -19,10 +19,9 @@ from collections.abc import Generator, Iterator
 from contextlib import suppress
 from functools import cache, wraps
 from pathlib import Path
-from typing import IO
+from typing import IO, override
 
 import pytest
-from typing_extensions import override
 
 from rescind_dev.processes import Leashed
 

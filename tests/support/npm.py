@@ -17,7 +17,7 @@ NPM_INSTALL = ("npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund", "--no
 def install_cached(name: str, sources: Sequence[Path], *commands: Sequence[str], extra_key: str = "") -> Path:
     """Return a folder with copies of the sources, in which `npm ci` and then the commands have run."""
     if not shutil.which("npm"):
-        pytest.skip("needs Node.js 18 or newer with npm")
+        pytest.skip("needs Node.js 26 or newer with npm")
     key = b"".join(path.read_bytes() for path in sources) + extra_key.encode()
     folder = list_cache_directories()[0] / f"{name}-{hashlib.sha256(key).hexdigest()[:12]}"
     folder.mkdir(parents=True, exist_ok=True)

@@ -31,7 +31,7 @@ WORKER = "worker"
 class DurablePostgres(TemporaryPostgres):
     """A server with `fsync=on` and further `name=value` settings. Use it as a context manager."""
 
-    def __init__(self, *settings: str, standby_of: "DurablePostgres | None" = None) -> None:
+    def __init__(self, *settings: str, standby_of: DurablePostgres | None = None) -> None:
         super().__init__(tcp=True, fsync=True)
         self._primary = standby_of
         # With mmap, a killed server leaves nothing in /dev/shm.

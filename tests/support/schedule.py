@@ -9,10 +9,10 @@ import sys
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 from pathlib import Path
+from typing import override
 from xml.etree import ElementTree
 
 import pytest
-from typing_extensions import override
 from xdist.scheduler import LoadFileScheduling
 
 from tests.support.tiers import get_selected_tiers

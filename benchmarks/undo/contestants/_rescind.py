@@ -1,7 +1,5 @@
 """Connects the benchmark to a Rescind saga and reads its report from the ledger."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Runs a local Restate server and its handler process."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Connects the benchmark to a Temporal workflow."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Recovery logic that the hand-written sagas on Temporal, DBOS and Restate share."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass
 

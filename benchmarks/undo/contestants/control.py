@@ -1,7 +1,5 @@
 """The control: a plain list of compensations on Temporal, without precautions. It shows that the faults do harm."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Rescind with one `Tool` per vendor operation."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Rescind with ordinary Temporal activities, each declared `undoable`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any, ClassVar

@@ -7,8 +7,6 @@ termination: a sweeper, or the next saga on the resource, undoes the calls that 
 DBOS runs an interrupted step again. A token checkpointed before the step detects that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

@@ -6,8 +6,6 @@ calls in the object's state. A `recover` message is queued behind it, and undoes
 Restate runs an interrupted action again. A token journaled before the action detects that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import asdict
 from datetime import timedelta

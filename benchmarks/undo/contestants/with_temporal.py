@@ -5,8 +5,6 @@ its parent close policy cancels the child, which rolls back. Idempotency keys co
 are reused.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from datetime import timedelta

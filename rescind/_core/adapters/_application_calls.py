@@ -4,8 +4,6 @@ An adapter is async code around such calls, so only the application's own functi
 pool of one thread suffices.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable, Coroutine, Sequence

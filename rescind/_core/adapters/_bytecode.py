@@ -7,8 +7,6 @@ The opcodes differ between Python versions, so test an edit on each supported ve
 `tests/rescind/adapters/test_detection.py` has the cases.
 """
 
-from __future__ import annotations
-
 import dis
 import inspect
 import itertools

@@ -1,17 +1,14 @@
 """Lets Pydantic check an activity's annotation, even if it knows only some of the types in it."""
 
-from __future__ import annotations
-
 import inspect
 import typing
 import warnings
 from contextlib import suppress
 from dataclasses import is_dataclass
 from types import UnionType
-from typing import Annotated, Any, cast
+from typing import Annotated, Any, TypedDict, cast, is_typeddict
 
 from pydantic import BaseModel, TypeAdapter
-from typing_extensions import TypedDict, is_typeddict
 
 from rescind._core.contract._sensitive import read_type_hints
 
@@ -20,7 +17,6 @@ def to_checkable_type(hint: Any, enclosing: tuple[Any, ...] = ()) -> Any:
     """Return the type with `Any` in place of each part that only a payload converter knows.
 
     For example, a dataclass with an `int` and an application's own class becomes a typed dictionary with that `int`.
-    A `typing.TypedDict` is rebuilt in the same way, because Pydantic rejects it before Python 3.12.
     A recursive type is expanded once within itself, for which `enclosing` lists the types around `hint`.
     """
     # A type that Pydantic knows as a whole stays as it is.

@@ -19,8 +19,6 @@ undo can then remove the other saga's work without an alert.
 fails there shows a change to stored data, so correct the code and not the case.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Collection, Iterator, Sequence

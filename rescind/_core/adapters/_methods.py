@@ -1,7 +1,5 @@
 """Binds the plain methods in a declaration to the instance whose activities a worker registers."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Finds the declared tools that an author names in an option of `Saga`."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Any, NamedTuple, cast
 

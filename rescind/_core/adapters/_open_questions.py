@@ -12,8 +12,6 @@ The author's code decides at most whether a question is asked. A `retired` decla
 asked none. The answers cannot be verified, so a refusal shows a whole declaration for each kind of write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import Enum, auto
 

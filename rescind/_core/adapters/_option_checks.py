@@ -1,18 +1,12 @@
 """Checks the arguments of `undoable` and `undoable_remote`, before Python raises a bare `TypeError`."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import ParamSpec, TypeVar
 
 from rescind._core.contract._activity_checks import find_unknown_options, list_option_names
 from rescind._core.contract._errors import ToolRefused
 from rescind._core.contract._tool import Risk, Tool
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _FIXES_FOR_TOOL_OPTIONS = {
     "forward": "pass the activity as the first argument",
@@ -33,7 +27,7 @@ _NO_UNDO_MESSAGE = (
 )
 
 
-def check_options(declare: Callable[P, T]) -> Callable[P, T]:
+def check_options[**P, T](declare: Callable[P, T]) -> Callable[P, T]:
     """Make a declaring function raise `ToolRefused` for unknown options and a missing undo. Its signature is kept."""
     parameters = inspect.signature(declare).parameters.values()
     own = {item.name for item in parameters if item.kind is not item.VAR_KEYWORD}

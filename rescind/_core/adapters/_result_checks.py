@@ -12,8 +12,6 @@ Only digests of the state are stored. They cannot show who made a change, so `st
   `residue`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import hashlib

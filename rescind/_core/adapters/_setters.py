@@ -14,8 +14,6 @@ reads its own write does not replace it. The *requested* value is the call's arg
 - The step is stuck unless the state returns to the old value.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterator, Sequence

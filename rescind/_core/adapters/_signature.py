@@ -6,8 +6,6 @@ would have received without a saga. Histories and the ledger store that JSON, an
 encoding and the fields' names must not change.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import sys

@@ -9,8 +9,6 @@ No client is imported, and of another service's error only the type and the mess
 Sources: `doc/statuscodes.md` and `doc/http-grpc-status-mapping.md` of gRPC, and appendix A of the PostgreSQL manual.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import NamedTuple

@@ -11,8 +11,6 @@ The module has three jobs, and only the first decides what a compensation receiv
 3. `MatchedArguments.find_misnamed_parameter` asks for `undo_args` if similar names leave open what the author meant.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 import typing

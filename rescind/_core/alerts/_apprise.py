@@ -16,8 +16,6 @@ If one URL has several recipients and one of them fails, each retry can send the
 list email recipients under `to=` instead of `cc=` or `bcc=`, and give each Telegram chat its own URL.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import sys

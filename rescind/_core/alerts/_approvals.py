@@ -4,8 +4,6 @@ Requests never go to the operators' channels, because a chat whose users approve
 application has not said how approvers are told, operators get one alert about that for each tool.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from contextlib import suppress

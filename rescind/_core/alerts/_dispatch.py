@@ -15,8 +15,6 @@ condition and must stay there.
 The activity and the workflow here carry every type of alert. `SweepAlertInput` is not only for the sweeper's.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Awaitable, Callable

@@ -5,8 +5,6 @@ can be reworded without changing what a short message omits. Only the two `parse
 an action and an error are stored as plain text. They must also understand the texts that earlier releases stored.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field

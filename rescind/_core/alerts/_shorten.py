@@ -3,8 +3,6 @@
 Lines are chosen by their place in the alert's `Layout`, never by their wording. They keep their original order.
 """
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Callable
 

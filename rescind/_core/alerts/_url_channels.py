@@ -6,8 +6,6 @@ Any part of a URL can be a secret, even its host, so no name, error or log line 
 alert activity then calls `send_to_channel`, and a worker that shuts down calls `finish_deliveries`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import functools

@@ -1,7 +1,5 @@
 """Validates approval decisions and determines how many approvers a step needs."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from pydantic import Field

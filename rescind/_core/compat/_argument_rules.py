@@ -11,8 +11,6 @@ A replay must accept and refuse the same calls as the run did:
 Outside a workflow, the newest rules apply. Delete this module together with both patches: every answer is then True.
 """
 
-from __future__ import annotations
-
 import asyncio
 from weakref import WeakKeyDictionary
 

@@ -9,8 +9,6 @@ Do not improve these rules. A recorded run must match the same step, and reach t
 Delete this module together with `Patch.EXACT_COMPENSATION`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import sys

@@ -6,8 +6,8 @@ import dis
 import functools
 import inspect
 import json
-import sys
 import typing
+from annotationlib import Format
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from difflib import get_close_matches
@@ -259,12 +259,7 @@ def _is_secret_type(annotation: Any) -> bool:
 
 def read_signature(function: Callable[..., object], *, follow_wrapped: bool = True) -> inspect.Signature:
     """Return a function's signature, even if its annotations name types that only a type checker imports."""
-    options: dict[str, Any] = {}
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format  # noqa: PLC0415  (new in Python 3.14)
-
-        options["annotation_format"] = Format.FORWARDREF
-    return inspect.signature(function, follow_wrapped=follow_wrapped, **options)
+    return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
 
 
 @functools.cache

@@ -13,8 +13,6 @@ An error's chain of causes can also include these types:
 - `NotTaken`: Rescind did not accept an operator's decision, such as an approval. The message says why.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from pydantic import ValidationError

@@ -11,8 +11,6 @@
 and a wrong False sends the step to an operator.
 """
 
-from __future__ import annotations
-
 import base64
 import dataclasses
 import functools
@@ -109,7 +107,7 @@ def is_same_value(value: object, dumped: Any) -> bool:
         return False
     try:
         return _is_same_scalar(value, dumped)
-    except (ValueError, ArithmeticError, PydanticUserError):
+    except ValueError, ArithmeticError, PydanticUserError:
         return False
 
 
@@ -118,7 +116,7 @@ def _has_same_items(items: list[object], dumped: list[object]) -> bool:
         return False
     if isinstance(items, _Unordered):
         return all(any(is_same_value(item, other) for other in dumped) for item in items)
-    return all(map(is_same_value, items, dumped))
+    return all(map(is_same_value, items, dumped, strict=True))
 
 
 def _is_same_scalar(value: object, dumped: str | float) -> bool:

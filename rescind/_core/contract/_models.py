@@ -6,7 +6,7 @@ from collections.abc import Callable, Generator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import TYPE_CHECKING, Annotated, Any, Generic, Literal, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, Literal, TypeAlias, TypeVar
 
 from pydantic import (
     BaseModel,
@@ -70,12 +70,7 @@ class Result(FrozenModel, extra="forbid", strict=True):
     changed: bool = True
 
 
-RequestT = TypeVar("RequestT", bound=Request)
-ToolResultT = TypeVar("ToolResultT", bound=Result)
-BeforeImageT = TypeVar("BeforeImageT", bound=BaseModel)
-
-
-class Call(FrozenModel, Generic[RequestT], extra="forbid"):
+class Call[RequestT: Request](FrozenModel, extra="forbid"):
     """A request with its idempotency keys, which are stable across attempts, replays and resets.
 
     Attributes:
@@ -92,7 +87,7 @@ class Call(FrozenModel, Generic[RequestT], extra="forbid"):
         __getattribute__ = Request.__getattribute__
 
 
-class Receipt(FrozenModel, Generic[RequestT, ToolResultT], extra="forbid"):
+class Receipt[RequestT: Request, ToolResultT: Result](FrozenModel, extra="forbid"):
     """The input of a compensation, always loaded from the ledger.
 
     Attributes:
@@ -105,7 +100,7 @@ class Receipt(FrozenModel, Generic[RequestT, ToolResultT], extra="forbid"):
     before: JsonValue = None
     result: ToolResultT
 
-    def before_as(self, model: type[BeforeImageT]) -> BeforeImageT | None:
+    def before_as[BeforeImageT: BaseModel](self, model: type[BeforeImageT]) -> BeforeImageT | None:
         """Parse the before-image as `model`, or return None if none was saved.
 
         Raises:
@@ -135,7 +130,7 @@ class _LookupResult(FrozenModel, extra="forbid"):
     """The present values of result fields, whoever caused them. An undo's preview compares them with the result."""
 
 
-class Applied(_LookupResult, Generic[T]):
+class Applied[T](_LookupResult):
     """Lookup result: the call took effect.
 
     Attributes:

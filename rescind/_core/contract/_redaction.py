@@ -1,7 +1,5 @@
 """Redacts this process's own secrets from data for a model, and from the messages of steps."""
 
-from __future__ import annotations
-
 import functools
 import os
 import re

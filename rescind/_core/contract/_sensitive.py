@@ -1,7 +1,5 @@
 """Marks fields as sensitive, and masks their values in text and data meant for display."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import inspect

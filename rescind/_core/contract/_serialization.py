@@ -1,7 +1,5 @@
 """Serializes tool models deterministically, checks that they survive a round trip, and parses stored ones."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import hashlib
@@ -11,15 +9,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from inspect import isclass
-from typing import Any, TypeAlias, TypeVar, cast
+from typing import Any, TypeAlias, cast
 
 from pydantic import AliasChoices, BaseModel, JsonValue, RootModel, ValidationError
 from pydantic.fields import FieldInfo
 from pydantic_core import from_json, to_json
 
 from rescind._core.contract._sensitive import track_secrets
-
-ModelT = TypeVar("ModelT", bound=BaseModel)
 
 _Problem: TypeAlias = tuple[tuple[int | str, ...], str]
 """The location and type of a Pydantic error."""
@@ -183,7 +179,7 @@ def _get_accepted_names(model: type[BaseModel], name: str, field: FieldInfo) -> 
     return {item for item in choices if isinstance(item, str)} | ({name} if by_name else set())
 
 
-def parse_stored_model(model: type[ModelT], value: JsonValue) -> ModelT:
+def parse_stored_model[ModelT: BaseModel](model: type[ModelT], value: JsonValue) -> ModelT:
     """Validate a stored value, ignoring fields at any depth that the model no longer has.
 
     Raises:

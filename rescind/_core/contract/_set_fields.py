@@ -1,7 +1,5 @@
 """A compare-and-restore undo for tools that set fields on a resource."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Self
 

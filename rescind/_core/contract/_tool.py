@@ -8,12 +8,11 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from datetime import timedelta
 from enum import StrEnum
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Generic, Literal, Self, TypeAlias, TypedDict, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, TypedDict, Unpack, cast, overload
 from weakref import WeakValueDictionary
 
 from pydantic import AliasChoices, BaseModel, Field, ValidationError, model_validator
 from temporalio.common import RetryPolicy
-from typing_extensions import Unpack
 
 from rescind._core._timings import TIMINGS
 from rescind._core.contract._activity_checks import (
@@ -30,9 +29,9 @@ from rescind._core.contract._models import (
     Call,
     Receipt,
     Repeat,
-    RequestT,
+    Request,
     Restoration,
-    ToolResultT,
+    Result,
     Unknown,
     find_response_only_names,
 )
@@ -66,15 +65,17 @@ _FIXES_FOR_UNDOABLE_OPTIONS = {
 
 
 if TYPE_CHECKING:  # at run time Pydantic's generic models can't be subscripted by their own type variables
-    ForwardFunction: TypeAlias = Callable[[Call[RequestT]], Awaitable[ToolResultT] | ToolResultT]
-    CompensateFunction: TypeAlias = Callable[
+    type ForwardFunction[RequestT: Request, ToolResultT: Result] = Callable[
+        [Call[RequestT]], Awaitable[ToolResultT] | ToolResultT
+    ]
+    type CompensateFunction[RequestT: Request, ToolResultT: Result] = Callable[
         [Receipt[RequestT, ToolResultT]], Awaitable[Restoration] | Restoration
     ]
-    LookupResult: TypeAlias = Applied[ToolResultT] | Absent | Unknown
-    LookupFunction: TypeAlias = Callable[
+    type LookupResult[ToolResultT: Result] = Applied[ToolResultT] | Absent | Unknown
+    type LookupFunction[RequestT: Request, ToolResultT: Result] = Callable[
         [Call[RequestT]], Awaitable[LookupResult[ToolResultT]] | LookupResult[ToolResultT]
     ]
-    CheckFunction: TypeAlias = Callable[[Call[RequestT]], Awaitable[None] | None]
+    type CheckFunction[RequestT: Request] = Callable[[Call[RequestT]], Awaitable[None] | None]
 
 
 class _AliasedModel(BaseModel, frozen=True):
@@ -148,9 +149,8 @@ class Risk(StrEnum):
     CRITICAL = "critical"
 
 
-class Tool(
+class Tool[RequestT: Request, ToolResultT: Result](
     _AliasedModel,
-    Generic[RequestT, ToolResultT],
     frozen=True,  # pyright ignores `frozen` in model_config
     extra="forbid",
     arbitrary_types_allowed=True,

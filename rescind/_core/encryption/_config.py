@@ -7,8 +7,6 @@ does the encrypting alone. Failure messages are not payloads, so the failure con
 applies them a second time to detect that a later plugin has replaced either.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import pkgutil

@@ -6,8 +6,6 @@ the whole original payload and authenticates the key's ID. Its cipher key is an 
 Histories and the ledger store this format, so the sizes, the metadata names and the HMAC labels must never change.
 """
 
-from __future__ import annotations
-
 import base64
 import copy
 import functools
@@ -142,7 +140,7 @@ class KeyRing(PayloadCodec):
         cipher = self._derive_cipher(key_id, salt)
         try:
             return Payload.FromString(cipher.decrypt(nonce, ciphertext, key_id.encode()))
-        except (self._invalid_tag, ValueError):
+        except self._invalid_tag, ValueError:
             raise EncryptionError(
                 f"The key {key_id!r} does not decrypt a value that carries its ID: the key differs or the value is "
                 "damaged. Nothing was changed. Restore the original key in RESCIND_KEYS or RescindPlugin(keys=...)."

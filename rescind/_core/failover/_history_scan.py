@@ -4,8 +4,6 @@ The scan can read only the workflows that Temporal lists. It therefore misses a 
 started moments ago, because Temporal updates that list with a delay.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Collection, Sequence

@@ -34,8 +34,6 @@ provided that a worker with that declaration is running. The ID is still lost if
 with `system=`, and an operator supplied its result with `rescind confirm`.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress

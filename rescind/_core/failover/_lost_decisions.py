@@ -8,8 +8,6 @@ A "decision" here is a vote on a request, unlike in `_step_timeline.py`. A reque
 call, or what to do about a failed step. The second kind has `has_failed` in its input.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

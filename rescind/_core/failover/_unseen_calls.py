@@ -7,8 +7,6 @@ Without quick steps, such a task has made no call. So a run is named only if a w
 has quick steps, or if its own history has one.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Sequence
 

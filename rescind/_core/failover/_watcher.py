@@ -21,8 +21,6 @@ The histories are compared with the ledger unless an operator declares the switc
 `reconcile_restored_ledger` start the same rebuild for an operator.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import uuid

@@ -1,7 +1,5 @@
 """Inputs and results of listing and undoing changes. Field names are stored in workflow histories."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime, timedelta
 from enum import StrEnum

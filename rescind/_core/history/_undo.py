@@ -7,8 +7,6 @@ A *change* is one saga of the history. `Change.tools` has the tools of its outst
 is left to undo. In a preview, a step's `left` is the reason why it would not be undone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from temporalio import workflow

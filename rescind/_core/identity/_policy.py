@@ -1,7 +1,5 @@
 """The operator policy: who the operators are, and who may decide about which tools."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """Signs and verifies statements with OpenSSH's `ssh-keygen`, which supports the agent and hardware keys."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -5,8 +5,6 @@ run different releases, so the fields of `Statement`, their order and the values
 wire format: a change makes workers reject the proofs of other releases.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import secrets

@@ -1,7 +1,5 @@
 """Verifies proofs of either kind against a policy."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import datetime
 

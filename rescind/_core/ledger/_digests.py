@@ -4,8 +4,6 @@ Workflows compute plain digests, against which a reader of the ledger could test
 stored and compared with those of later calls, so their form must not change.
 """
 
-from __future__ import annotations
-
 import hmac
 
 from rescind._core.ledger._connection import LedgerConnection, ResultDecoder, object_decoder

@@ -20,7 +20,7 @@ class TakenOver(LedgerError):
         self.owner = owner
         self.epoch = epoch
 
-    def __reduce__(self) -> tuple[type["TakenOver"], tuple[str, str | None, int]]:
+    def __reduce__(self) -> tuple[type[TakenOver], tuple[str, str | None, int]]:
         return type(self), (self.saga, self.owner, self.epoch)
 
 

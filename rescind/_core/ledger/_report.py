@@ -4,7 +4,7 @@ The report has two sources. The ledger's rows are current, and decide each step'
 last stored, whose steps are called `reported` here, may be missing or outdated. It adds wording and context.
 """
 
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from pydantic import BaseModel, JsonValue, ValidationError
 
@@ -25,8 +25,6 @@ from rescind._core.protocol._report import (
 )
 from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
 from rescind._core.protocol._status import SagaStatus
-
-ModelT = TypeVar("ModelT", bound=BaseModel)
 
 _MAX_SAGAS_PER_WORKFLOW_ID = 20
 
@@ -230,7 +228,7 @@ def _derive_compensation_status(effect: EffectView) -> CompensationStatus:
     return get_step_undo_status(effect.state, changed=effect.changed, remains=remains)
 
 
-def _parse_if_valid(model: type[ModelT], stored: JsonValue) -> ModelT | None:
+def _parse_if_valid[ModelT: BaseModel](model: type[ModelT], stored: JsonValue) -> ModelT | None:
     try:
         return model.model_validate(stored)
     except ValidationError:

@@ -4,8 +4,6 @@ A companion queue is a second task queue on which a worker runs Rescind's activi
 workers of other releases read, so a field of `WorkerRoute` keeps its name, and a new one needs a default.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from pydantic import BaseModel

@@ -5,7 +5,6 @@ import json
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import TypeVar
 from urllib.parse import unquote
 
 from rescind._core.encryption._config import EncryptionConfig
@@ -18,8 +17,6 @@ from rescind._core.ledger._values import decrypt_result
 from rescind._core.ledger._views import SagaSummary
 from rescind._core.protocol._pivot_advice import PAST_PIVOT
 from rescind._core.protocol._status import SagaStatus
-
-T = TypeVar("T")
 
 _UNREADABLE_REFERENCE = "(encrypted)"
 
@@ -146,7 +143,7 @@ class SagaSearch:
         """Return the ledger IDs with this prefix in which a tool has unresolved steps, newest first."""
         return await self._call(list[str], "list_unresolved_ids", prefix, tool)
 
-    async def list_cases(self, rows: type[T]) -> T:
+    async def list_cases[T](self, rows: type[T]) -> T:
         """Return the open cases of all namespaces as the type `rows`, which only the operators' tools need."""
         return await self._call(rows, "list_cases")
 

@@ -6,8 +6,6 @@ outcomes would wait behind still more of them.
 `ConnectionPool.run` takes a turn for each statement. `worker/_admission.py` handles an attempt that is turned away.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -14,8 +14,6 @@ A call *overlaps* a step if it is not the step's undo, but may undo some of its 
 The ledger stores the first two. Each undo attempt derives the third, here and in `_opposite_steps.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import replace
 from typing import Any, cast

@@ -28,13 +28,11 @@ This is workflow code, and the histories of earlier releases must replay. A chan
 their order, needs a new `Patch`. So does a new task or wait, because it can reorder the commands of concurrent calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from pydantic import JsonValue
 from temporalio import workflow
@@ -87,8 +85,6 @@ from rescind._core.saga._scheduling import (
 )
 from rescind._core.saga._state import SagaContext, get_savepoint_scope
 from rescind._core.saga._unwind import make_record_from_effect, store_report_again
-
-HandleT = TypeVar("HandleT")
 
 _WAIT = workflow.ActivityCancellationType.WAIT_CANCELLATION_COMPLETED
 
@@ -158,7 +154,7 @@ class CompensationCalls:
         self._claimed: set[tuple[str, str]] = set()
         self._untracked: list[tuple[OutboundCall, object]] = []
 
-    def note_untracked(self, call: OutboundCall, handle: HandleT) -> HandleT:
+    def note_untracked[HandleT](self, call: OutboundCall, handle: HandleT) -> HandleT:
         """Return the handle of a call that is not a step. A later call to its compensation may be meant for it."""
         if call.find_declaration():
             self._untracked.append((call, handle))
@@ -385,7 +381,7 @@ class CompensationCalls:
                 is_rolled_back = block.has_ended and not (block.is_incomplete or block.is_sealed)
                 if not is_rolled_back:
                     await _skip_or_fail(record, call)
-        except (ActivityError, ApplicationError, asyncio.CancelledError):
+        except ActivityError, ApplicationError, asyncio.CancelledError:
             # The workflow's next call must match the step again.
             self._claimed.discard((context.saga, record.step))
             raise

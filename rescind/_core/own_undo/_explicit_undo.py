@@ -4,8 +4,6 @@ The call keeps the retries, timeouts and errors that it would have as a plain ac
 the compensation, so that a running attempt finishes.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from datetime import timedelta

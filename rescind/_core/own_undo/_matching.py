@@ -13,8 +13,6 @@ Workflow code also calls `matches`, so a change to its answers can break the rep
 stores `ArgumentDigests`, so `_hash` and the paths of `_iter_values` are a stored format.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import hashlib
 import inspect

@@ -19,8 +19,6 @@ Both declarations must name the same `refund` function. The check is skipped if 
 `undoes_remainder=True`, which says that `refund` pays back only what is left.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Collection
 from typing import Any, NamedTuple
 

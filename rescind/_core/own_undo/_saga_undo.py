@@ -7,11 +7,9 @@ This is workflow code. A change to its activities, tasks or waits can break the 
 a new `Patch`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 from temporalio import workflow
 
@@ -32,8 +30,6 @@ from rescind._core.saga._state import SagaContext
 from rescind._core.saga._system_workflows import open_reconciliation
 from rescind._core.saga._ui_details import current_live_details
 from rescind._core.saga._unwind import make_record_from_effect
-
-T = TypeVar("T")
 
 
 async def undo_one_step(own: SagaBlock, step: object) -> None:
@@ -83,7 +79,7 @@ async def _undo(block: SagaBlock, step: str, lock: asyncio.Lock) -> None:
         await _undo_in_ended_saga(context, step)
 
 
-async def run_before_commit(context: SagaContext, undo: Coroutine[Any, Any, T]) -> T:
+async def run_before_commit[T](context: SagaContext, undo: Coroutine[Any, Any, T]) -> T:
     """Run an undo for which the saga's next step, commit or continue-as-new waits, whichever task makes it."""
     task = asyncio.ensure_future(undo)
 

@@ -4,8 +4,6 @@ A worker can have two. One polls the companion queue, if the worker takes no act
 other polls the queue of the worker's version, if it uses Worker Versioning. `_routing.py` sends activities to them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import Awaitable, Callable, Sequence

@@ -8,8 +8,6 @@ interceptors with which the worker was created, so a new client without the plug
 Rescind's activities therefore get their client from `get_client()`, and never from `activity.client()`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Generator

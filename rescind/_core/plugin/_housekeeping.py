@@ -10,8 +10,6 @@ ledger or a missing safeguard. Those must halt a rollout while the old workers s
 seconds for the ledger's response. An outage of the ledger only holds the sagas, because other workflows do not need it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable

@@ -5,8 +5,6 @@ application does not use. It therefore registers a proxy under each activity's n
 first called. The two tables below repeat those names, so a layer's new activity or tool must be added to them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import importlib

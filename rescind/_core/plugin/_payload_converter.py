@@ -10,8 +10,6 @@ What these converters write is stored in histories. They also serve the workflow
 change how a value of the application is encoded or decoded.
 """
 
-from __future__ import annotations
-
 import copyreg
 import functools
 import inspect

@@ -7,8 +7,6 @@ Histories store these models in headers, without the fields that have their defa
 default of a field may change. `SagaCheckpoint.and_then` lists every field, and must carry over a new one too.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Iterator, Mapping
 

@@ -1,7 +1,5 @@
 """Conformance reports: the checks (`Law`), their results for one tool (`Certificate`), and report files."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import StrEnum
 from pathlib import Path

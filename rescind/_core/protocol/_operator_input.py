@@ -1,13 +1,11 @@
 """The decision of an operator or approver: the argument of its Update, its proof and its author."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from enum import StrEnum
-from typing import Annotated, TypeAlias, TypeVar, cast
+from typing import Annotated, TypeAlias, cast
 
 from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, ValidationError
 from pydantic_core import PydanticSerializationError, to_json
@@ -16,8 +14,6 @@ from temporalio.exceptions import ApplicationError
 from rescind._core.contract._errors import format_validation_errors, truncate_text
 from rescind._core.contract._models import FrozenModel
 from rescind._core.protocol._formatting import quote_text
-
-UpdateInputT = TypeVar("UpdateInputT", bound=BaseModel)
 
 MAX_OPERATOR_NAME_CHARS = 200
 MAX_NOTE_CHARS = 2000
@@ -178,7 +174,7 @@ def format_decision_summary(action: str, who: str, proof: Proof | None) -> str:
     return f"signed {action}" if proof else f"{action} by {who}"
 
 
-def parse_update_input(
+def parse_update_input[UpdateInputT: BaseModel](
     model: type[UpdateInputT], update: str, argument: object, make_error: Callable[[str], ApplicationError]
 ) -> UpdateInputT:
     """Parse an Update's argument as `model`, or raise `make_error` with a message that lists every problem."""

@@ -4,8 +4,6 @@ Histories store these names and models, and workers of different releases exchan
 new field needs a default that describes the payloads that were stored without it.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 from enum import StrEnum
 

@@ -4,8 +4,6 @@ Workers of every release compute these workflow IDs to find a saga's undo or rec
 notice. So the functions that build them must keep their results.
 """
 
-from __future__ import annotations
-
 import hashlib
 from datetime import datetime, timedelta
 

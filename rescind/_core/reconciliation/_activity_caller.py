@@ -7,8 +7,6 @@ An ID such as `charge#1/undo-7` is also parsed, with `STEP_ACTIVITY_ID`. Reports
 lookup by the words `undo` and `settle` in it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
@@ -26,9 +24,7 @@ from rescind._core.ledger._operator_calls import UnresolvedReason
 from rescind._core.protocol._operator_input import format_decision_summary
 from rescind._core.protocol._payloads import (
     ActivitySpec,
-    InputT,
     LateLook,
-    ResultT,
     SagaRef,
     SettleInput,
     StepRef,
@@ -227,7 +223,7 @@ class ActivityCaller:
     def _build_step_ref(self, step: UnresolvedStep, epoch: int) -> StepRef:
         return StepRef(saga=self._saga, epoch=epoch, step=step.step, seq=step.seq, tool=step.tool)
 
-    def _start_activity(
+    def _start_activity[InputT, ResultT](
         self, spec: ActivitySpec[InputT, ResultT], params: InputT, name: str, summary: str, **options: Any
     ) -> ActivityHandle[ResultT]:
         options.setdefault("queue", self.served_queue)

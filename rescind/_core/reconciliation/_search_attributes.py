@@ -1,7 +1,5 @@
 """Registers Rescind's search attributes."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import uuid

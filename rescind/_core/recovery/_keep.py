@@ -6,8 +6,6 @@ does.
 Reports recognize a kept saga by the termination's reason, `KEEP_TERMINATION_REASON`, in the workflow's history.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any
 

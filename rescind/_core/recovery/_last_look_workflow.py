@@ -1,7 +1,5 @@
 """The workflow that times a last look in the background. `worker/_last_look.py` starts it, and has the rules."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from temporalio import workflow

@@ -1,7 +1,5 @@
 """Payloads shared by the recovery workflows and their activities."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from pydantic import ConfigDict, Field

@@ -4,8 +4,6 @@
 new member of `Patch`, and a new field of these models needs a default.
 """
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 

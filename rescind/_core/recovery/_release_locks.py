@@ -1,7 +1,5 @@
 """The workflow and activity that take locks from a saga once a worker has verified the operator."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from temporalio import activity, workflow

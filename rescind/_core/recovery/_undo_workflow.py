@@ -7,8 +7,6 @@ Each run gets one page of steps from `_claim_activity.py`, undoes them, and then
 outcome. Recorded histories must replay, so a change to the order of the commands needs a new member of `Patch`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from pydantic import JsonValue

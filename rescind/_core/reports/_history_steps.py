@@ -5,8 +5,6 @@ in `failover/` relies on the same activities and roles, so a change to those als
 histories may come from any earlier release.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterable, Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime

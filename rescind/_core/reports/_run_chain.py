@@ -4,8 +4,6 @@ An *execution* here is a run together with the runs that continue it as new. A s
 workflow retry or a cron run begins a new execution, with new sagas.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 from temporalio.api.enums.v1 import ContinueAsNewInitiator, EventType

@@ -11,8 +11,6 @@ left no trace, therefore each add a report that is `INCOMPLETE` or `RUNNING`, an
 In this module, a saga is *unfinished* if the history does not show its end, whether or not it is past its pivot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -290,7 +288,7 @@ class _ReportBuilder:
             await self._query()
         except WorkflowQueryFailedError as error:
             return "expected but not found" not in error.message  # the SDK's words for an unknown query
-        except (RPCError, WorkflowQueryRejectedError):
+        except RPCError, WorkflowQueryRejectedError:
             pass
         return True
 

@@ -1,7 +1,5 @@
 """Collects what the history of one execution proves about its sagas. `_saga_report.py` judges these facts."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from contextlib import suppress

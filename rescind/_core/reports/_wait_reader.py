@@ -4,8 +4,6 @@
 `add_ledger_facts` corrects those and masks their errors. Nothing here writes to Temporal or to the ledger.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Iterable, Sequence

@@ -1,7 +1,5 @@
 """What a saga waits for, and how every view words its cause and its remedy."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from enum import StrEnum

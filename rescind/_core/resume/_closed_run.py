@@ -5,8 +5,6 @@ its saga and step. It must visit the calls in order, because a remote call and a
 calls before them.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections import defaultdict

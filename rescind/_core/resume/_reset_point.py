@@ -24,8 +24,6 @@ The operator confirms a plan, which is then computed again and must be equal. So
 including the order of its lists.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Describes a saga that its workflow has left past its pivot, from its steps and its history."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from dataclasses import dataclass

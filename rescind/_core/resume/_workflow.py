@@ -7,8 +7,6 @@ and makes the reset only if a fresh plan is equal to it. The decision is recorde
 activity can be retried at any point, so it looks for its own earlier reset before it makes one or reports a failure.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable
 from contextlib import suppress

@@ -11,8 +11,6 @@ If a bug fails the workflow task first, Temporal discards the seal, and records 
 therefore names the saga, so that a termination does not undo it. See `temporal_reads/_paused_commits.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from temporalio import workflow

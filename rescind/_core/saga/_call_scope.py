@@ -8,8 +8,6 @@ written. They only read the run's state, but their results choose commands, so c
 The caller's *handler* is the signal or Update handler, or the run method, from which the current task descends.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Iterable

@@ -15,14 +15,12 @@ that it was reset, so every root polls, at a cost of two timer events per child.
 A child joins its root's saga because two sagas would need two commits, and the second could fail.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import functools
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, NoReturn, TypeVar, get_type_hints
+from typing import Any, NoReturn, get_type_hints
 
 from pydantic import JsonValue, RootModel, TypeAdapter, ValidationError
 from pydantic_core import to_json
@@ -73,10 +71,6 @@ from rescind._core.saga._state import SagaContext, get_inherited_header
 from rescind._core.saga._step import raise_if_cancelled
 from rescind._temporal_compat import get_workflow_name, get_workflow_run_method, set_workflow_run_method
 
-ChildInputT = TypeVar("ChildInputT")
-ChildResultT = TypeVar("ChildResultT")
-WorkflowT = TypeVar("WorkflowT")
-
 _CHECKS_PLUGIN = "rescind_checks_plugin"
 
 pending_child_header: contextvars.ContextVar[Payload | None] = contextvars.ContextVar(
@@ -96,7 +90,7 @@ class _UncheckedResult(RootModel[JsonValue]):
     """A `ChildSagaResult`, or the workflow's own result if its worker lacks the plugin."""
 
 
-def saga_part(definition: type[WorkflowT]) -> type[WorkflowT]:
+def saga_part[WorkflowT](definition: type[WorkflowT]) -> type[WorkflowT]:
     """Make an existing workflow class a child saga whenever it is started as a child inside a saga block.
 
     Its calls to undoable activities become steps of the parent's saga and are undone with it, even after the child has
@@ -123,7 +117,7 @@ def saga_part(definition: type[WorkflowT]) -> type[WorkflowT]:
     return definition
 
 
-async def run_child_saga(
+async def run_child_saga[ChildInputT, ChildResultT](
     context: SagaContext,
     run: Callable[[Any, ChildInputT], Awaitable[ChildResultT]] | str,
     arg: ChildInputT,
@@ -298,7 +292,7 @@ def _raise_child_failure(record: Record, error: BaseException) -> NoReturn:
     raise StepFailed(message, step=record.step, absent=absent) from error
 
 
-async def wait_for_child(child: ChildWorkflowHandle[Any, ChildResultT]) -> ChildResultT:
+async def wait_for_child[ChildResultT](child: ChildWorkflowHandle[Any, ChildResultT]) -> ChildResultT:
     """Await a child workflow, and poll in case its close event never arrives.
 
     Terminating a workflow terminates its children. If the parent is then reset to an earlier point, it considers them

@@ -4,23 +4,19 @@ The event loop's order decides the order of a workflow's commands. An added or r
 helpers can therefore break the replay of their callers. So can a changed limit of steps, bytes or undos.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import sys
 from collections.abc import Callable, Coroutine, Generator, Iterable
 from contextlib import ExitStack, contextmanager
 from datetime import timedelta
-from typing import Any, TypeVar
+from typing import Any
 
 from temporalio import workflow
 
 from rescind._core.contract._errors import SagaRefused
 from rescind._core.protocol._payloads import MAX_PAYLOAD_BYTES
 from rescind._core.saga._patches import Patch
-
-T = TypeVar("T")
 
 is_cancellation_handled = contextvars.ContextVar("rescind_cancellation_handled", default=False)
 """True in a keyed saga that cleans up after the workflow's cancellation."""
@@ -73,7 +69,7 @@ class InFlightTasks:
         self._tasks: dict[str, asyncio.Task[Any]] = {}
         self._cancelled: set[str] = set()
 
-    async def wait_for_step(self, step: str, task: asyncio.Task[T]) -> T:
+    async def wait_for_step[T](self, step: str, task: asyncio.Task[T]) -> T:
         """Await a step's task, forwarding cancellation in deterministic order."""
         self._tasks[step] = task
         task.add_done_callback(lambda _: self._tasks.pop(step, None))
@@ -202,7 +198,7 @@ def raise_if_evicted() -> None:
     workflow.set_current_details(workflow.get_current_details())
 
 
-async def run_shielded(coroutine: Coroutine[Any, Any, T]) -> T:
+async def run_shielded[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine to completion in its own task, ignoring cancellation of the caller."""
     return await await_shielded(asyncio.ensure_future(coroutine), lambda: None)
 
@@ -240,7 +236,7 @@ def redeliver_cancellation(*, when: Callable[[], bool] = lambda: True) -> Genera
     schedule()
 
 
-async def await_shielded(task: asyncio.Task[T], on_cancel: Callable[[], object]) -> T:
+async def await_shielded[T](task: asyncio.Task[T], on_cancel: Callable[[], object]) -> T:
     """Await a task until it finishes, calling `on_cancel` each time the caller is cancelled."""
     with ExitStack() as stack:
         while True:

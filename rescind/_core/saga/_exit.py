@@ -9,8 +9,6 @@ rejected seal returns its error instead of raising it, and the block then unwind
 Histories record the activity IDs in this module, and every `Patch` or `Marker` check, so replay depends on their order.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress

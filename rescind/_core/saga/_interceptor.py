@@ -10,8 +10,6 @@ Temporal retries the workflow task forever, although no deployment can fix bad i
 because their mismatch may come from a bad deployment that can be reverted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import inspect

@@ -16,8 +16,6 @@ Other errors alert nobody in a new run. A harmless failure after the commit, suc
 be told apart from an error that the code raised in order to undo the saga.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

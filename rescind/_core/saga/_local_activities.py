@@ -10,8 +10,6 @@ before an irreversible call.
 Replay compares whether each activity is local, so changing that choice needs a `Patch`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
 from datetime import timedelta
@@ -23,7 +21,7 @@ from temporalio.exceptions import ActivityError, ApplicationError, CancelledErro
 
 from rescind._core._timings import TIMINGS
 from rescind._core.contract._tool import MAX_QUICK_TIMEOUT, AnyTool
-from rescind._core.protocol._payloads import ResultT, StepResult, UndoSpec
+from rescind._core.protocol._payloads import StepResult, UndoSpec
 from rescind._core.saga._concurrency import raise_if_evicted
 from rescind._core.saga._patches import Marker, Patch
 from rescind._core.saga._quick_calls import (
@@ -177,7 +175,7 @@ class LocalActivityPolicy:
         self._is_step_ending_task = False
         self._reset_count += 1
 
-    async def await_activity(self, handle: Awaitable[ResultT], *, name: str, local: bool) -> ResultT:
+    async def await_activity[ResultT](self, handle: Awaitable[ResultT], *, name: str, local: bool) -> ResultT:
         """Await a local or regular activity. Either kind fails with an `ActivityError`."""
         if local:
             return await self._await_local_activity(handle, name)
@@ -190,7 +188,7 @@ class LocalActivityPolicy:
         self._reset_unless_overtaken(resets)
         return result
 
-    async def _await_local_activity(self, handle: Awaitable[ResultT], name: str) -> ResultT:
+    async def _await_local_activity[ResultT](self, handle: Awaitable[ResultT], name: str) -> ResultT:
         self._activity_count += 1
         self.was_used = True
         self.running += 1

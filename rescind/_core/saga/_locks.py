@@ -9,13 +9,11 @@ Empty levels, `.` and a final `*` are ignored, and there are no other wildcards.
 A saga with a key does not wait for the stuck and in-doubt steps of earlier sagas with another key.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from datetime import datetime, timedelta
 from itertools import pairwise
-from typing import Literal, TypeVar, cast
+from typing import Literal, cast
 
 from pydantic_core import to_json
 from temporalio import workflow
@@ -33,8 +31,6 @@ from rescind._core.saga._labels import build_labels
 from rescind._core.saga._patches import Marker, Patch
 from rescind._core.saga._scheduling import start_internal_activity
 from rescind._core.saga._state import SagaContext, is_savepoint_rolled_back
-
-T = TypeVar("T")
 
 _MAX_LISTED_SAGAS = 3
 
@@ -116,7 +112,7 @@ def pass_locks_to_child(context: SagaContext, call: StartChildWorkflowInput) -> 
         call.memo = {**(call.memo or {}), _PARENT_LOCKS_MEMO: list(context.locks)}
 
 
-async def run_when_admitted(
+async def run_when_admitted[T](
     context: SagaContext, record: Record, run_forward: Callable[[], Awaitable[T]]
 ) -> T:
     """Run a step's forward activity, and again after each wait for another saga.

@@ -19,8 +19,6 @@ each result before its next call. `ModelCall._is_unseen` decides this.
 These decisions choose commands. Recognizing another framework or stopping another call therefore needs a `Patch`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import importlib

@@ -13,8 +13,6 @@ A check names no saga, so its place decides which sagas it covers:
 A check adds no command, so that an application can add one while its workflows are running.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from rescind._core.saga._block import enclosing_blocks

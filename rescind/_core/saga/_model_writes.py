@@ -3,8 +3,6 @@
 `_model_success.py` and `ModelCall.reject_repeat` apply the rules.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 from collections import Counter

@@ -13,8 +13,6 @@ The alerts travel in the input of activities that run anyway, so nothing here ch
 `Saga.undo_to` has no such activity, so its alert waits for the saga's commit or rollback.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from temporalio import workflow

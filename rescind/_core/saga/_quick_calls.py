@@ -19,8 +19,6 @@ the steps that had finished. The repeated task can behave differently, for examp
   workflow ends, and are undone only then.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping

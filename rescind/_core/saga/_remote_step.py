@@ -25,8 +25,6 @@ A declaration lists the error types that mean "this attempt had no effect": `rej
 `rescind.RemoteCall` makes the calls of the step's compensation and lookup, with the step's headers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from base64 import b64decode

@@ -7,8 +7,6 @@ effects.
 All three end in `_roll_back_steps`, which holds `undo_lock`, so that only one rollback or unwind runs at a time.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import AbstractAsyncContextManager, suppress

@@ -1,7 +1,5 @@
 """Starts `rescind.UndoSaga` for long unwinds and `rescind.Reconcile` for steps that need an operator."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from temporalio import workflow

@@ -4,8 +4,6 @@ Rendering issues no command, so the wording can change without a `Patch`. The ex
 adds: it is stored in histories, and `read_grades` must still parse it.
 """
 
-from __future__ import annotations
-
 import contextvars
 from collections.abc import Callable, Collection, Sequence
 

@@ -16,8 +16,6 @@ A saga's row has two ages in seconds. `quiet` counts from its last ledger activi
 change of state. A call that is retried therefore resets only `quiet`. An `epoch` above 0 means that it was claimed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random
@@ -27,7 +25,6 @@ from contextlib import nullcontext
 from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import partial
-from typing import TypeVar
 
 from temporalio import activity
 from temporalio.client import Client, WorkflowExecutionDescription
@@ -58,7 +55,6 @@ from rescind._core.worker._outage_log import OUTAGE_STATUSES
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind._core.worker._start_recovery import RecoveryOutcome, SagaRecovery
 
-T = TypeVar("T")
 _Owners = Mapping[Unfinished, OwnerWorkflowStatus]
 
 _MAX_CONCURRENT_RPCS = 10
@@ -337,7 +333,7 @@ class Sweeper:
         if not saga.epoch and (saga.pivot or is_run_open(owner.run)):
             await reader.remember(strip_namespace(saga.saga), owner)
 
-    async def _map_concurrently(
+    async def _map_concurrently[T](
         self,
         work: Callable[[Unfinished], Awaitable[T]],
         sagas: Sequence[Unfinished],

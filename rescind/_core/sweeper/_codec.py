@@ -4,8 +4,6 @@ A schedule passes its stored input, last result and last failure to each new run
 workflow code runs. Unlike the application's workflows, a schedule cannot be drained before the change.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

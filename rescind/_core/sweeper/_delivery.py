@@ -6,8 +6,6 @@ and `send_to_channels` also deliver alerts that do not come from the sweeper.
 All of this module runs in workflows, whose recorded histories must replay.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from dataclasses import replace

@@ -14,8 +14,6 @@ A function's name does not give its kind. The kind `stalled` is only for a workf
 `unfinished`, because the ledger takes a stall of that kind to mean that the saga has stopped past its pivot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from rescind._core.adapters._declines import format_stall_advice

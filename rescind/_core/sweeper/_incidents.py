@@ -17,8 +17,6 @@ newest 30. Any others are reported once some of those 100 are resolved.
 `plugin/_housekeeping.py` uses `SweepAlertState` too, in memory, for the alerts about a worker.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress

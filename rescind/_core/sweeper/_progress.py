@@ -1,7 +1,5 @@
 """Finds the sagas that make no progress: those that have waited `no_progress_after` for one piece of work."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import timedelta

@@ -11,8 +11,6 @@ The result also has the ledger's sweep count. The functions at the end read that
 ledger with a lower one was restored from a backup.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import timedelta
 

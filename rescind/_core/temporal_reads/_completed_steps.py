@@ -8,8 +8,6 @@ Until such a step is settled, only its run's history has the given result, in on
 Only those activities are decoded, because a codec may be too slow for all. `worker/_completions.py` uses the results.
 """
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 

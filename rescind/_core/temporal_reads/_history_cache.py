@@ -6,14 +6,11 @@ know whose they are. The cache belongs to the process, because unlike a Query, a
 
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 _MAX_ENTRIES = 20_000
 
 
-class HistoryCache(Generic[T]):
+class HistoryCache[T]:
     """Keeps the most recently used values. A key must determine its value, as a run ID and a history length do."""
 
     def __init__(self) -> None:

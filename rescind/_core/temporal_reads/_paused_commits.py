@@ -8,8 +8,6 @@ Temporal records only the first of a task's consecutive failures. So the commit 
 already failed before it reached the commit, or has timed out.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from temporalio.api.enums.v1 import EventType

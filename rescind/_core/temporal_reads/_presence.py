@@ -1,7 +1,5 @@
 """Decides whether a task queue has workers. A worker whose slots are all taken does not poll, but is present."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Literal, TypeAlias
 

@@ -8,7 +8,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Any, TypeVar
+from typing import Any
 
 from pydantic import BaseModel, ValidationError
 from temporalio.api.common.v1 import Payload
@@ -18,8 +18,6 @@ from temporalio.converter import ActivitySerializationContext, DataConverter
 
 from rescind._core.protocol._payloads import FailedAttempt, StepRef
 from rescind._core.temporal_reads._workflow_status import LOCAL_ACTIVITY_MARKER
-
-ModelT = TypeVar("ModelT", bound=BaseModel)
 
 STEP_ACTIVITY_ID = re.compile(r"(?P<step>.*(#\d+|~[0-9a-f]{32}))(/(?P<action>[^#]*?)(-\d+)?)?", re.DOTALL)
 """Splits an ID such as `charge#1/undo-2`. A long step name ends in a hash.
@@ -222,7 +220,7 @@ def make_activity_context(
     )
 
 
-def parse_or_none(value: object, model: type[ModelT]) -> ModelT | None:
+def parse_or_none[ModelT: BaseModel](value: object, model: type[ModelT]) -> ModelT | None:
     """Return the value as the model, or None if it is missing, unreadable or from an incompatible release."""
     try:
         return model.model_validate(value)

@@ -12,8 +12,6 @@ The list of undeclared calls that is rebuilt for a terminated workflow can there
   the saga.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Decides which of a workflow's pending activities and children belong to one of its sagas."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from dataclasses import dataclass

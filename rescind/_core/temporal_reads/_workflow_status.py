@@ -7,8 +7,6 @@ Callers may undo a saga whose owner is CLOSED, so an open workflow counts as CLO
 or an unanswered Query must leave it RUNNING.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from contextlib import suppress

@@ -5,8 +5,6 @@ gets no connection promptly records nothing, and keeps its activity slot until t
 stops taking tasks, and the task that it takes for the freed slot has all of its time left.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncGenerator

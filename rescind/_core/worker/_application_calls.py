@@ -10,8 +10,6 @@ function, its arguments, and its result or exception.
    `application_interceptors` is set, and only pass the function on. The last of them binds it to `_run_function`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import dataclasses

@@ -1,7 +1,5 @@
 """Runs a worker's background jobs for the duration of an `async with` block, and cancels them when it ends."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -5,8 +5,6 @@ it ends, for example that a webhook has completed it. Reading that in an activit
 were, so it works for every cancellation type, and for the calls of any history.
 """
 
-from __future__ import annotations
-
 import math
 from contextlib import suppress
 from typing import Any

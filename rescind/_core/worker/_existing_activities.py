@@ -4,8 +4,6 @@ The step's activity has longer timeouts and unlimited attempts, so that there is
 worker therefore enforces the call's own limits, and builds the errors that the server would have reported.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import math
 import time

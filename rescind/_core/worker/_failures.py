@@ -70,7 +70,7 @@ def convert_base_exceptions() -> Generator[None]:
     """
     try:
         yield
-    except (Exception, GeneratorExit, KeyboardInterrupt):
+    except Exception, GeneratorExit, KeyboardInterrupt:
         raise
     except asyncio.CancelledError as error:
         task = asyncio.current_task()

@@ -5,8 +5,6 @@ ledger, or was blocked in an `async def` activity. Its report then reopens a sag
 if the saga has committed. An effect that the worker never reports goes unnoticed.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from datetime import UTC, datetime
 from typing import Any

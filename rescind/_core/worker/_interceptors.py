@@ -4,8 +4,6 @@
 and does what the application's interceptors must not come between: it relays heartbeats and remembers attempts.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import logging
 import traceback
@@ -305,7 +303,7 @@ def _mask_log_record(record: logging.LogRecord) -> bool:
         return True
     try:
         message = record.getMessage()
-    except (TypeError, ValueError, KeyError):  # a malformed logging call must not fail the tool
+    except TypeError, ValueError, KeyError:  # a malformed logging call must not fail the tool
         message = record.msg = f"{record.msg} {record.args}"
         record.args = ()
     if (masked := mask_message(message)) != message:

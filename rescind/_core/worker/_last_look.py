@@ -15,8 +15,6 @@ A lookup that fails without ever having found the effect alerts nobody. It may n
 such as the project in which it searches.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta

@@ -7,8 +7,6 @@ The SDK's own record of each failed attempt is lowered to DEBUG by a log filter.
 would do that too, but would also remove the failures from the SDK's metrics and change what histories store.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import time

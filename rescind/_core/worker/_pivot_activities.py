@@ -5,8 +5,6 @@ after the decision. A loop with a timer would add history events at every poll. 
 sellers would then reach Temporal's history limit within days.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Wraps a read-only tool's activity. Its calls have no effect, so the ledger does not record them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from temporalio import activity

@@ -12,16 +12,14 @@ finish.
 
 import asyncio
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from temporalio import activity
 
 from rescind._temporal_compat import hide_activity_cancellation
 
-T = TypeVar("T")
 
-
-async def outlast_shutdown(work: Coroutine[Any, Any, T]) -> T:
+async def outlast_shutdown[T](work: Coroutine[Any, Any, T]) -> T:
     """Run an activity's work, and hold back a shutdown's cancellation until its Start-To-Close timeout has passed.
 
     Any other cancellation is passed on immediately. The SDK sends none after that of a shutdown.

@@ -11,7 +11,7 @@ import time
 from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 from types import TracebackType
-from typing import Any, LiteralString, Self, TypeVar
+from typing import Any, LiteralString, Self
 
 from temporalio import activity
 from temporalio.api.common.v1 import Payload
@@ -27,7 +27,6 @@ from rescind._core.ledger._errors import LedgerError, LedgerUnavailable
 
 _TRACE_HEADER = "_tracer-data"
 
-T = TypeVar("T")
 
 _LOG = logging.getLogger(__name__)
 
@@ -175,7 +174,9 @@ class ObservedLedger(Ledger):
             await asyncio.wait([self._gauge_task])
         await super().__aexit__(kind, error, trace)
 
-    async def _call_function(self, decoder: ResultDecoder[T], function: LiteralString, *values: object) -> T:
+    async def _call_function[T](
+        self, decoder: ResultDecoder[T], function: LiteralString, *values: object
+    ) -> T:
         started = time.monotonic()
         error_type: str | None = None
         try:

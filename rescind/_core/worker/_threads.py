@@ -12,8 +12,6 @@ This module has three parts:
 Only threads that are started through `asyncio` are seen, as with `asyncio.to_thread`. See `_ThreadTracker`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import time

@@ -8,8 +8,6 @@ give the new field its default. `_reject_renames` detects that, and the step is 
 runs the same detection on a new request, so that what it already finds there is not held against the step later.
 """
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import hashlib
@@ -29,12 +27,7 @@ from rescind._core.contract._default_fields import has_only_declared_keys
 from rescind._core.contract._errors import truncate_and_escape
 from rescind._core.contract._models import Call, Receipt
 from rescind._core.contract._sensitive import track_secrets
-from rescind._core.contract._serialization import (
-    ModelT,
-    dump_request,
-    parse_stored_model,
-    strip_computed_fields,
-)
+from rescind._core.contract._serialization import dump_request, parse_stored_model, strip_computed_fields
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._results import Fenced, RecordedStep, UndoGo
 from rescind._core.protocol._keys import provider_key, provider_undo_key
@@ -145,7 +138,7 @@ def _add_missing_fields(sent: JsonValue, complete: JsonValue, parsed: object) ->
     if isinstance(sent, list) and isinstance(complete, list) and isinstance(parsed, list | tuple):
         items = cast("Sequence[object]", parsed)
         is_aligned = len(sent) == len(complete) == len(items)
-        return list(map(_add_missing_fields, sent, complete, items)) if is_aligned else sent
+        return list(map(_add_missing_fields, sent, complete, items, strict=True)) if is_aligned else sent
     if isinstance(sent, dict) and isinstance(complete, dict) and isinstance(parsed, BaseModel):
         unset = type(parsed).model_fields.keys() - parsed.model_fields_set
         defaults = {name: value for name, value in complete.items() if name in unset}
@@ -352,7 +345,9 @@ def _explain_failure(
         ) from error
 
 
-def _parse(model: type[ModelT], stored: JsonValue, false_renames: Collection[str] = ()) -> ModelT:
+def _parse[ModelT: BaseModel](
+    model: type[ModelT], stored: JsonValue, false_renames: Collection[str] = ()
+) -> ModelT:
     parsed = parse_stored_model(model, stored)
     _reject_renames(stored, parsed, false_renames)
     return parsed

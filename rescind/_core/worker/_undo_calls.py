@@ -3,8 +3,6 @@
 `_compensation.py` chooses the calls and their order, and `_undo.py` records the attempt's outcome.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import time

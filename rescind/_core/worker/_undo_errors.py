@@ -5,8 +5,6 @@ stuck but lets reconciliation retry it, and a `Conflict` or `Refused` stops the 
 histories and the ledger, so they must not change.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from temporalio.exceptions import ApplicationError

@@ -18,13 +18,11 @@ Pinning the system workflows instead would tie a reconciliation to a version tha
 steps of several versions.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Iterable
 from contextvars import ContextVar
 from datetime import timedelta
-from typing import Any, TypeVar
+from typing import Any
 
 from temporalio import activity
 from temporalio.api.enums.v1 import TaskQueueType
@@ -55,7 +53,6 @@ _NO_ANSWER = (RPCStatusCode.NOT_FOUND, RPCStatusCode.PERMISSION_DENIED)
 _MAX_CONCURRENT_DESCRIBES = 16
 """A page of steps can come from hundreds of child sagas, and its activity has only seconds."""
 
-_FactT = TypeVar("_FactT")
 
 _worker_version = ContextVar[str | None]("rescind_worker_version", default=None)
 _local_priority = ContextVar[Priority | None]("rescind_local_priority", default=None)
@@ -189,12 +186,12 @@ class UndoQueues:
             return get_version_queue(queue, own)
         return queue
 
-    async def _fetch_once(self, fetch: Callable[..., Awaitable[_FactT]], *args: str) -> _FactT:
+    async def _fetch_once[FactT](self, fetch: Callable[..., Awaitable[FactT]], *args: str) -> FactT:
         """Call a method once for these arguments. Its name is part of the key, so `fetch` must not be a lambda."""
         key = (fetch.__name__, *args)
         if key not in self._facts:
             self._facts[key] = asyncio.ensure_future(fetch(*args))
-        fact: _FactT = await self._facts[key]
+        fact: FactT = await self._facts[key]
         return fact
 
     async def _find_pinned_version(self, origin: StepOrigin) -> str | None:

@@ -8,8 +8,6 @@ The check waits only for a saga that may still commit, such as one whose run tim
 every other predecessor to the saga's first step, which waits for it as after any restart.
 """
 
-from __future__ import annotations
-
 from temporalio import activity
 from temporalio.api.enums.v1 import ContinueAsNewInitiator
 from temporalio.api.history.v1 import WorkflowExecutionStartedEventAttributes

@@ -41,7 +41,7 @@ class BackendFiles:
     root: Path
 
     @classmethod
-    def locate(cls) -> "BackendFiles":
+    def locate(cls) -> BackendFiles:
         """Return the current user's files, without creating anything."""
         return cls(get_user_directory() / BACKEND_FOLDER)
 

@@ -1,7 +1,5 @@
 """Runs the reads and undo actions of one rule."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator, Mapping, Sequence
@@ -272,7 +270,7 @@ def _parse_text(text: str) -> JsonValue:
     """Parse objects and arrays only. A text such as `1.0` or `null` must be restored as it was."""
     try:
         value: JsonValue = json.loads(text, parse_constant=str)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text
     return value if isinstance(value, dict | list) else text
 

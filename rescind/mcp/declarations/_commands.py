@@ -1,7 +1,5 @@
 """Builds and runs a declaration's commands, so that data never becomes a program, an option or shell code."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

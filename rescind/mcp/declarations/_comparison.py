@@ -1,7 +1,5 @@
 """Decides from a resource's state whether its undo may run. The undo and its dry run share this decision."""
 
-from __future__ import annotations
-
 from rescind.mcp.declarations._actions import ActionRunner
 from rescind.mcp.declarations._models import BeforeImage, Digests
 

@@ -1,7 +1,5 @@
 """Evaluates the `$` expressions of a declaration. Only the declaration's own text is evaluated, never data."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from typing import Any, TypeAlias, TypeGuard

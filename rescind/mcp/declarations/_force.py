@@ -1,7 +1,5 @@
 """Restores the state from before a change although it was edited later, if that edit can be kept elsewhere."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from pydantic import JsonValue
@@ -88,7 +86,7 @@ async def _has_same_resources(runner: ActionRunner, image: BeforeImage, scope: S
     """Resolve the request again. A file that has become a link would pass the undo on to the link's target."""
     try:
         return (await runner.take_image(scope)).resources == image.resources
-    except (ErrorResponse, EvaluationError):
+    except ErrorResponse, EvaluationError:
         return False
 
 

@@ -1,7 +1,5 @@
 """The functions that declarations add to JMESPath."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -1,7 +1,5 @@
 """The structure of a declaration file. The package's docstring describes each key."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 from pydantic import BaseModel, BeforeValidator, Field, JsonValue

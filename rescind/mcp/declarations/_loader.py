@@ -1,7 +1,5 @@
 """Reads a declaration from an explicit path or from the bundled ones, and reports its mistakes by line."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping

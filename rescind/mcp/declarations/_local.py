@@ -1,7 +1,5 @@
 """File operations for a server that shares this machine's file system but has no tool for them."""
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import os
@@ -39,7 +37,7 @@ def digest_path(path: str) -> str | None:
         if Path(path).is_file():
             return _digest_file(Path(path), _MAX_HASHED_BYTES)
         return _digest_directory(Path(path)) if Path(path).is_dir() else None
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 
@@ -80,7 +78,7 @@ def resolve_path(path: str, roots: list[str]) -> str | None:
             resolved = _find_entry(resolved, name)
             if resolved.is_symlink():
                 resolved = resolved.resolve(strict=True)
-    except (OSError, ValueError, RuntimeError):
+    except OSError, ValueError, RuntimeError:
         return None
     return str(resolved) if any(map(resolved.is_relative_to, roots)) else None
 

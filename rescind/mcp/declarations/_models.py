@@ -1,7 +1,5 @@
 """The requests, results and before-images of declared tools. The ledger stores all three."""
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Iterator, Mapping
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """Predicts the undo of several recorded changes, without changing anything."""
 
-from __future__ import annotations
-
 import difflib
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Infers what an expression can return, in order to find mistyped paths before anything runs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Builds ordinary Rescind tools from a declaration and a connection to its server."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Awaitable, Callable, Iterable, Iterator

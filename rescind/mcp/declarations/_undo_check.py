@@ -1,7 +1,5 @@
 """Builds a write's undo before the write is sent, as far as it does not depend on the outcome."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from pydantic import JsonValue

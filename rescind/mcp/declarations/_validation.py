@@ -1,7 +1,5 @@
 """Checks a declaration's rules against the schemas of the server's tools."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping

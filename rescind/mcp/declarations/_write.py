@@ -1,11 +1,9 @@
 """The call, the lookup and the compensation of a declared write."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
-from typing import Any, Protocol, TypeAlias, TypeVar
+from typing import Any, Protocol, TypeAlias
 
 import mcp_types
 from pydantic import JsonValue
@@ -26,8 +24,6 @@ from rescind.mcp.declarations._comparison import (
 from rescind.mcp.declarations._expressions import EvaluationError, Scope, find_variables, is_truthy
 from rescind.mcp.declarations._models import BeforeImage, DeclaredResult, Digests, describe_invalid_arguments
 from rescind.mcp.declarations._undo_check import explain_unbuildable_undo
-
-T = TypeVar("T")
 
 Guard: TypeAlias = Callable[[Call[Any]], Awaitable[None]]
 
@@ -183,14 +179,14 @@ class DeclaredWrite:
                 abandoned.cancel()
         return await self._limit(asyncio.shield(task))
 
-    async def _limit(self, work: Awaitable[T]) -> T:
+    async def _limit[T](self, work: Awaitable[T]) -> T:
         """Apply the rule's timeout to a part of an attempt that has no deadline as a whole."""
         try:
             return await asyncio.wait_for(work, None if self.has_deadline else self._rule.timeout)
         except TimeoutError as error:
             raise TimeoutError(str(error) or f"no response came within {self._rule.timeout:g} s") from None
 
-    async def _observe(self, reading: Awaitable[T]) -> T:
+    async def _observe[T](self, reading: Awaitable[T]) -> T:
         """Await reads that follow the call. A read's own error may say that nothing was sent."""
         try:
             return await self._limit(reading)

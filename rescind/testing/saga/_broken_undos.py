@@ -1,7 +1,5 @@
 """Notices a compensation that keeps failing, so that the check can name its error and need not wait for every run."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 

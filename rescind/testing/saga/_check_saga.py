@@ -1,7 +1,5 @@
 """Chooses the fault injection runs, estimates their duration and collects the results."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

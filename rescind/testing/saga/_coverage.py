@@ -1,7 +1,5 @@
 """Finds calls in a run's histories that bypassed the fault injector."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Container
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The changes that a successful run makes, learned from two runs so that generated values can be ignored."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Injects faults into one workflow run and records what each step does."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import time
@@ -414,7 +412,7 @@ class FaultInjector:
         await self._inject_before_call(step, fault, None)
         try:
             result = await execute()
-        except (Exception, asyncio.CancelledError):
+        except Exception, asyncio.CancelledError:
             raise
         except BaseException:
             # After `raise_complete_async`, the call has been made, and a webhook delivers its result.

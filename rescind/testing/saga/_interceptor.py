@@ -1,7 +1,5 @@
 """A worker interceptor that identifies steps and injects faults without changes to the application."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 from collections import Counter

@@ -1,7 +1,5 @@
 """Finds a run's pivots and the steps before them, and notices when the run waits for an operator."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 

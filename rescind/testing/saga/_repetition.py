@@ -1,7 +1,5 @@
 """Judges a run that repeated the input of a committed run, and was then undone."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import takewhile
 

@@ -1,7 +1,5 @@
 """The results of `check_saga`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace

@@ -30,8 +30,6 @@ In the resulting `Point`, `found` is the verdict, `left` has all changes, wanted
 The `_advise` methods only explain a verdict. `tests/rescind/testing/test_check_saga_verdicts.py` tests the rules.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Runs the workflow under test and compares the external state before and after."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import time

@@ -1,7 +1,5 @@
 """Flattens and compares snapshots of external state."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from collections import Counter

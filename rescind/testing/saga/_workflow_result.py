@@ -1,7 +1,5 @@
 """Waits for the workflow under test."""
 
-from __future__ import annotations
-
 import builtins
 from dataclasses import dataclass
 from typing import Any

@@ -57,7 +57,7 @@ def _subtract(value: object, inherited: object) -> object:
     if isinstance(value, dict) and isinstance(inherited, dict):
         members = cast("dict[str, object]", value).items()
         return {name: item for name, item in members if (name, item) not in inherited.items()}
-    return None if value == inherited else value
+    return None if value == inherited else cast("object", value)
 
 
 def _iter_differences(old: Mapping[str, Any], new: Mapping[str, Any]) -> Iterator[str]:

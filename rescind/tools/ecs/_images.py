@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from mypy_boto3_ecs.type_defs import TaskDefinitionTypeDef, TaskTypeDef
 
 
-def get_tagged_images(definition: "TaskDefinitionTypeDef") -> dict[str, str]:
+def get_tagged_images(definition: TaskDefinitionTypeDef) -> dict[str, str]:
     """Return the images that are named by a tag rather than a digest, by container name."""
     return {
         container.get("name", ""): container.get("image", "")
@@ -28,7 +28,7 @@ def pin_image(image: str, digest: str) -> str:
 
 
 def read_running_digests(
-    client: "ECSClient", request: DeployService, definition: "TaskDefinitionTypeDef"
+    client: ECSClient, request: DeployService, definition: TaskDefinitionTypeDef
 ) -> dict[str, str] | None:
     """Return the digest behind each of the definition's image tags in the service's tasks, by container name.
 
@@ -49,7 +49,7 @@ def read_running_digests(
     return dict(found) if len(found) == len(dict(found)) == len(names) else None
 
 
-def _describe_tasks(client: "ECSClient", request: DeployService) -> "list[TaskTypeDef] | None":
+def _describe_tasks(client: ECSClient, request: DeployService) -> list[TaskTypeDef] | None:
     pages = client.get_paginator("list_tasks").paginate(cluster=request.cluster, serviceName=request.service)
     try:
         return [

@@ -26,8 +26,8 @@ if TYPE_CHECKING:
 
 
 def roll_back_service(
-    client: "ECSClient", call: Call[DeployService], progress: CallProgress, before: DeploymentBeforeImage
-) -> "ServiceTypeDef | None":
+    client: ECSClient, call: Call[DeployService], progress: CallProgress, before: DeploymentBeforeImage
+) -> ServiceTypeDef | None:
     """Redeploy the previous builds, or delete the service if the call created it, then deregister its definitions.
 
     Returns:
@@ -50,7 +50,7 @@ def roll_back_service(
     return restored
 
 
-def deregister_definitions(client: "ECSClient", call: Call[DeployService], *known_arns: str | None) -> None:
+def deregister_definitions(client: ECSClient, call: Call[DeployService], *known_arns: str | None) -> None:
     """Deregister the call's task definitions, including known ones that a stale listing omits."""
     listed = list_definitions_by_tag(client, call.request.service, KEY_TAG, call.key)
     for arn in {*listed, *filter(None, known_arns)}:
@@ -59,7 +59,7 @@ def deregister_definitions(client: "ECSClient", call: Call[DeployService], *know
 
 
 def compare_with_before_image(
-    client: "ECSClient", request: DeployService, service: "ServiceTypeDef", before: DeploymentBeforeImage
+    client: ECSClient, request: DeployService, service: ServiceTypeDef, before: DeploymentBeforeImage
 ) -> Restoration | None:
     """Return the grade of a rolled back service, or None if it demonstrably runs only the previous builds."""
     subject = f"the service {request.service!r}"
@@ -81,16 +81,16 @@ def compare_with_before_image(
 
 
 def _redeploy_previous(
-    client: "ECSClient",
+    client: ECSClient,
     call: Call[DeployService],
     progress: CallProgress,
     previous: str,
     digests: dict[str, str],
-) -> "ServiceTypeDef":
+) -> ServiceTypeDef:
     """Deploy the previous revision or, if its tags have moved, a copy that names the previous builds by digest."""
     request = call.request
 
-    def deploy(arn: str) -> "ServiceTypeDef":
+    def deploy(arn: str) -> ServiceTypeDef:
         # Update even if ECS already reports this revision, because that read may predate the step.
         update_service(client, request, arn)
         stale_arns = {*progress.own_arns, previous}
@@ -111,7 +111,7 @@ def _redeploy_previous(
 
 
 def _has_deployed_moved_tag(
-    client: "ECSClient",
+    client: ECSClient,
     request: DeployService,
     progress: CallProgress,
     previous: str,

@@ -31,13 +31,13 @@ _REQUEST_RESERVE_SECONDS = 7.0
 
 
 def wait_until_deployed(
-    client: "ECSClient",
+    client: ECSClient,
     request: DeployService,
     definition: str,
     *,
     stale_arns: Collection[str | None],
     since: float,
-) -> "ServiceTypeDef":
+) -> ServiceTypeDef:
     """Wait until the service's deployment of `definition` is complete, and return the service.
 
     Args:
@@ -74,7 +74,7 @@ def wait_until_deployed(
         time.sleep(_POLL_SECONDS)
 
 
-def wait_until_service_deleted(client: "ECSClient", cluster: str, service: str) -> None:
+def wait_until_service_deleted(client: ECSClient, cluster: str, service: str) -> None:
     """Wait until a deleted service has drained. Raise `StillRollingOut` if the attempt runs out of time."""
     while describe_service(client, cluster, service) is not None:
         if time_left() < _REQUEST_RESERVE_SECONDS:
@@ -82,7 +82,7 @@ def wait_until_service_deleted(client: "ECSClient", cluster: str, service: str) 
         time.sleep(_POLL_SECONDS)
 
 
-def is_rollout_complete(service: "ServiceTypeDef", request: DeployService, now: float) -> bool:
+def is_rollout_complete(service: ServiceTypeDef, request: DeployService, now: float) -> bool:
     """Return True if the newest deployment's tasks have replaced all others.
 
     Replaced tasks that still drain after `MAX_ROLLOUT_SECONDS` are ignored, because they get no new requests.
@@ -109,7 +109,7 @@ def is_rollout_complete(service: "ServiceTypeDef", request: DeployService, now: 
     )
 
 
-def get_deployment_start_time(service: "ServiceTypeDef") -> float:
+def get_deployment_start_time(service: ServiceTypeDef) -> float:
     """Return the Unix time at which the newest deployment started, or the current time if ECS omits it."""
     times = [
         deployment["createdAt"].timestamp()
@@ -119,7 +119,7 @@ def get_deployment_start_time(service: "ServiceTypeDef") -> float:
     return max(times, default=time.time())
 
 
-def _is_delayed_by_draining(service: "ServiceTypeDef") -> bool:
+def _is_delayed_by_draining(service: ServiceTypeDef) -> bool:
     """Return True if the deployment's time goes to the tasks that it replaces, rather than to its own."""
     deployments = service.get("deployments", [])
     if not deployments or (deployments[0].get("failedTasks") and not _has_all_new_tasks(service)):
@@ -133,11 +133,11 @@ def _is_delayed_by_draining(service: "ServiceTypeDef") -> bool:
     )
 
 
-def _has_all_new_tasks(service: "ServiceTypeDef") -> bool:
+def _has_all_new_tasks(service: ServiceTypeDef) -> bool:
     return service.get("deployments", [])[0].get("runningCount", 0) >= service.get("desiredCount", 0)
 
 
-def _is_serving(replaced: "DeploymentTypeDef") -> bool:
+def _is_serving(replaced: DeploymentTypeDef) -> bool:
     """Return True if ECS keeps all tasks of an older deployment in service, as it does until new ones are healthy."""
     desired = replaced.get("desiredCount", 0)
     return replaced.get("status") == "ACTIVE" and replaced.get("runningCount", 0) == desired > 0

@@ -187,8 +187,8 @@ DEPLOY_SERVICE = Tool(
 
 
 def _read_restorable_state(
-    client: "ECSClient", request: DeployService, service: "ServiceTypeDef | None"
-) -> "tuple[TaskDefinitionTypeDef | None, ServiceBeforeImage]":
+    client: ECSClient, request: DeployService, service: ServiceTypeDef | None
+) -> tuple[TaskDefinitionTypeDef | None, ServiceBeforeImage]:
     """Return the running task definition and the before-image.
 
     Raises:
@@ -216,7 +216,7 @@ def _read_restorable_state(
     )
 
 
-def _get_deployment_id(service: "ServiceTypeDef") -> str | None:
+def _get_deployment_id(service: ServiceTypeDef) -> str | None:
     return next((deployment.get("id") for deployment in service.get("deployments", [])), None)
 
 
@@ -243,7 +243,7 @@ def _explain_incomplete(progress: CallProgress, request: DeployService) -> str |
     return None if is_complete else f"the deployment of {request.service!r} is not complete yet"
 
 
-def _describe_differences(result: DeployedService, restored: "ServiceTypeDef | None") -> str:
+def _describe_differences(result: DeployedService, restored: ServiceTypeDef | None) -> str:
     detail = f"{result.task_definition.rpartition('/')[2]} stays listed as INACTIVE"
     running_arn = restored.get("taskDefinition") if restored else None
     if running_arn is None or running_arn == result.previous:
@@ -255,7 +255,7 @@ def _describe_differences(result: DeployedService, restored: "ServiceTypeDef | N
 
 
 def _roll_back_and_build_error(
-    client: "ECSClient",
+    client: ECSClient,
     call: Call[DeployService],
     before: DeploymentBeforeImage,
     error: Exception,
@@ -291,7 +291,7 @@ def _roll_back_and_build_error(
 
 
 def _require_service_unchanged(
-    client: "ECSClient", progress: CallProgress, call: Call[DeployService], result: DeployedService
+    client: ECSClient, progress: CallProgress, call: Call[DeployService], result: DeployedService
 ) -> None:
     service = progress.service
     subject = f"the service {result.service!r}"

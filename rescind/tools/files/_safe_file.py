@@ -5,8 +5,6 @@ outside the root. The call key is stored in an extended attribute, which moves w
 writer replaces it.
 """
 
-from __future__ import annotations
-
 import base64
 import errno
 import hashlib
@@ -238,7 +236,7 @@ def identify_folder(alias: str) -> str:
 
 
 @contextmanager
-def open_file_location(alias: str, path: str) -> Generator[FileLocation, None, None]:
+def open_file_location(alias: str, path: str) -> Generator[FileLocation]:
     """Open the parent directory of `path` under the root configured as `alias`.
 
     Raises:

@@ -1,7 +1,5 @@
 """Tool that writes a file under a configured folder. The undo restores the previous state."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from datetime import timedelta

@@ -124,7 +124,7 @@ class GitRemote:
 
 
 @contextmanager
-def open_git_remote(alias: str) -> Generator[GitRemote, None, None]:
+def open_git_remote(alias: str) -> Generator[GitRemote]:
     """Open the remote configured as `alias`. Raise `Refused` if it is unknown or git is unusable."""
     url, transport_config = resolve_remote(alias)
     with tempfile.TemporaryDirectory(prefix="rescind-git-") as directory:
@@ -132,7 +132,7 @@ def open_git_remote(alias: str) -> Generator[GitRemote, None, None]:
 
 
 @contextmanager
-def treat_errors_as_no_effect() -> Generator[None, None, None]:
+def treat_errors_as_no_effect() -> Generator[None]:
     """Classify git failures in a read-only block as having had no effect."""
     try:
         yield

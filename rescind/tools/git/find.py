@@ -1,7 +1,5 @@
 """Read-only tool that resolves a branch on a git remote."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from temporalio import activity

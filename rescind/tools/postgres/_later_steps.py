@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 from psycopg import errors
 from pydantic import BaseModel, Field
 
-from rescind import Restoration
+from rescind import Restoration, Result
 from rescind._core.worker._isolation import RunningUndo, StepConflict
 from rescind.evidence import Conflict
 from rescind.tools.postgres._manual_undo import build_scope, doubt_equal_data, find_manual_undo
@@ -19,7 +19,6 @@ from rescind.tools.postgres._observer import Observer, observe
 from rescind.tools.postgres._table_diff import WHOLE_ROWS
 from rescind.tools.postgres._transaction import (
     Cursor,
-    ResultT,
     format_database_error,
     read_later_markers,
     replace_marker,
@@ -43,7 +42,7 @@ class _AnyMarker(BaseModel):
         return {*filter(None, (self.oid, self.table)), *self.touched, *written}
 
 
-async def undo_step(
+async def undo_step[ResultT: Result](
     database: str,
     key: str,
     model: type[ResultT],

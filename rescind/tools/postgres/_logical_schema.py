@@ -201,7 +201,7 @@ class Writes(NamedTuple):
     updated: int
     deleted: int
 
-    def count_since(self, earlier: "Writes") -> "Writes":
+    def count_since(self, earlier: Writes) -> Writes:
         """Return the writes since an earlier reading."""
         return Writes(*(now - then for now, then in zip(self, earlier, strict=True)))
 

@@ -59,7 +59,7 @@ class _Object(NamedTuple):
     table: str = ""
     arguments: tuple[str, ...] | None = None
 
-    def matches(self, created: "_Object") -> bool:
+    def matches(self, created: _Object) -> bool:
         """Return whether this reference names the created object. It may omit the arguments, or their names."""
         if self[:3] != created[:3] or self.arguments is None or created.arguments is None:
             return self[:3] == created[:3]

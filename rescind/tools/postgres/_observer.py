@@ -8,7 +8,6 @@ It is also repeated if the schema changed without a trace of who did it. Only a 
 import hashlib
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 import psycopg
 from psycopg import sql
@@ -40,8 +39,6 @@ from rescind.tools.postgres._table_content import (
     use_canonical_settings,
 )
 from rescind.tools.postgres._transaction import Cursor, fetch_one
-
-ResultT = TypeVar("ResultT")
 
 _GROWTH_FACTOR = 3
 """How far scanned tables may grow beyond the limit, so that what `up` adds does not prevent its undo."""
@@ -206,7 +203,7 @@ class Observer:
         ]
 
 
-async def observe(
+async def observe[ResultT](
     cursor: Cursor,
     work: Callable[[Observer], Awaitable[ResultT]],
     *,

@@ -3,11 +3,8 @@
 from collections import Counter
 from collections.abc import Callable, Collection, Hashable, Sequence
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from rescind.tools.postgres._table_content import Column, Table
-
-ItemT = TypeVar("ItemT", Table, Column)
 
 WHOLE_ROWS = ""
 """Stands in place of a column name, which is never empty."""
@@ -80,7 +77,7 @@ def diff_tables(source: list[Table], target: list[Table], *, follow_renames: boo
     return diffs
 
 
-def _match_items(
+def _match_items[ItemT: (Table, Column)](
     source: list[ItemT], target: list[ItemT], identify: Callable[[ItemT], Hashable], *, follow_renames: bool
 ) -> list[tuple[ItemT, ItemT | None]]:
     keys: list[Callable[[ItemT], Hashable]] = [identify, lambda item: item.name]

@@ -12,7 +12,7 @@ earlier version is read, and dropped once it is empty.
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
-from typing import Any, LiteralString, TypeAlias, TypeVar
+from typing import Any, LiteralString, TypeAlias
 
 import psycopg
 from psycopg import sql
@@ -28,9 +28,6 @@ from rescind.tools.postgres._event_triggers import read_event_triggers, suspend_
 
 Cursor: TypeAlias = psycopg.AsyncCursor[TupleRow]
 Connection: TypeAlias = psycopg.AsyncConnection[TupleRow]
-ResultT = TypeVar("ResultT", bound=Result)
-MarkerT = TypeVar("MarkerT", bound=BaseModel)
-LookupT = TypeVar("LookupT")
 
 # Stored and compared.
 AUTO_CREATED_COMMENT: LiteralString = "Made by Rescind when it was needed; dropped when it is empty."
@@ -112,7 +109,7 @@ SELECT pg_advisory_xact_lock(hashtextextended(%s, 0)), pg_advisory_xact_lock_sha
 """
 
 
-async def apply_once(
+async def apply_once[ResultT: Result](
     database: str, key: str, tool: str, model: type[ResultT], change: Callable[[Cursor], Awaitable[ResultT]]
 ) -> ResultT:
     """Apply the change and write its marker in one transaction, or return the result of an earlier attempt.
@@ -132,7 +129,7 @@ async def apply_once(
         return result
 
 
-async def undo_once(
+async def undo_once[ResultT: Result](
     database: str,
     key: str,
     model: type[ResultT],
@@ -152,12 +149,12 @@ async def undo_once(
             await _remove_marker(cursor, key)
     try:
         leftover = await _drop_marker_schema_if_empty(database)
-    except (NothingHappened, Refused):  # the next attempt must know that this one may have removed the marker
+    except NothingHappened, Refused:  # the next attempt must know that this one may have removed the marker
         raise ConnectionError(f"the undo was committed, but {database!r} then refused a connection") from None
     return Restoration.equivalent(leftover) if leftover and restoration.grade is Grade.EXACT else restoration
 
 
-async def look_up_outcome(
+async def look_up_outcome[ResultT: Result](
     database: str, key: str, model: type[ResultT]
 ) -> Applied[ResultT] | Absent | Unknown:
     """Wait for any attempt's open transaction, then report from the marker whether the call was applied."""
@@ -168,7 +165,7 @@ async def look_up_outcome(
         return Absent() if result is None else Applied[model](result=result)  # type: ignore[valid-type]
 
 
-def reads_marker(lookup: LookupT) -> LookupT:
+def reads_marker[LookupT](lookup: LookupT) -> LookupT:
     """Tell the engine that this lookup cannot see a manual undo."""
     vars(lookup)["rescind_reads_marker"] = True
     return lookup
@@ -200,7 +197,9 @@ async def read_marker_transaction_id(cursor: Cursor, key: str) -> str:
     return str((await _fetch_optional(cursor, view, key) or await fetch_one(cursor, row, (key,)))[0])
 
 
-async def read_later_markers(cursor: Cursor, key: str, model: type[MarkerT]) -> dict[str, MarkerT]:
+async def read_later_markers[MarkerT: BaseModel](
+    cursor: Cursor, key: str, model: type[MarkerT]
+) -> dict[str, MarkerT]:
     """Return the markers that were written after this existing one and that `model` can read, by key, newest first."""
     is_view = await _fetch_optional(cursor, _MARKER_VIEW_QUERY, key) is not None
     await cursor.execute(_LATER_MARKERS_QUERY if is_view else _LATER_MARKER_ROWS_QUERY, (key,))
@@ -211,7 +210,9 @@ async def read_later_markers(cursor: Cursor, key: str, model: type[MarkerT]) -> 
     return markers
 
 
-async def search_markers(cursor: Cursor, value: str, model: type[MarkerT]) -> list[MarkerT]:
+async def search_markers[MarkerT: BaseModel](
+    cursor: Cursor, value: str, model: type[MarkerT]
+) -> list[MarkerT]:
     """Return the markers that contain this string value and that `model` can read."""
     rows = await (await cursor.execute(_SEARCH_MARKERS_QUERY, (value,))).fetchall()
     if await _fetch_optional(cursor, _MARKER_TABLE_QUERY, AUTO_CREATED_COMMENT) is not None:
@@ -331,7 +332,7 @@ def _classify_uncommitted_error(database: str, error: psycopg.Error) -> Exceptio
     return NothingHappened(message) if evidence.try_again else Refused(message)
 
 
-async def _read_marker(cursor: Cursor, key: str, model: type[ResultT]) -> ResultT | None:
+async def _read_marker[ResultT: Result](cursor: Cursor, key: str, model: type[ResultT]) -> ResultT | None:
     if (view := await _fetch_optional(cursor, _MARKER_VIEW_QUERY, key)) is not None:
         return model.model_validate_json(view[0])
     if await _fetch_optional(cursor, _MARKER_TABLE_QUERY, AUTO_CREATED_COMMENT) is None:

@@ -125,7 +125,7 @@ class MigrationUndo:
             async with observer.cursor.connection.transaction():
                 undone = await observer.run(self.down, current)
                 return await self._check_and_grade(observer, current, undone, unedited)
-        except (Conflict, errors.IntegrityError, errors.DataError):
+        except Conflict, errors.IntegrityError, errors.DataError:
             if manual is None:
                 raise
             return manual

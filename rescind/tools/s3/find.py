@@ -1,7 +1,5 @@
 """Read-only tool that looks up an S3 bucket."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import timedelta
 from typing import Annotated

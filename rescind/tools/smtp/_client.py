@@ -1,7 +1,5 @@
 """Sends one email per SMTP session, distinguishing "not sent" from "outcome unknown"."""
 
-from __future__ import annotations
-
 import re
 import ssl
 from contextlib import suppress

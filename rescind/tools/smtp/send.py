@@ -1,7 +1,5 @@
 """Tool that sends an email. An email cannot be recalled, so the request specifies what the undo does."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Annotated, Literal
 

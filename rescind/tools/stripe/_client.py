@@ -1,11 +1,9 @@
 """Per-attempt Stripe client with retries disabled, a timeout, and no proxy for loopback hosts."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx
 import stripe
@@ -15,8 +13,6 @@ from rescind.evidence import Unproven
 from rescind.tools._http import get_httpx_verify_option
 from rescind.tools._settings import settings
 from rescind.tools._urls import is_loopback
-
-ResultT = TypeVar("ResultT")
 
 KEY_METADATA_FIELD = "rescind_key"
 """Metadata field that stores the key of the call that created an object."""
@@ -58,7 +54,7 @@ def get_api_key() -> str:
     return config.required("stripe_api_key")
 
 
-async def send_idempotently(
+async def send_idempotently[ResultT](
     send: Callable[[], Awaitable[ResultT]], lookup: Callable[[], Awaitable[ResultT | None]], *, subject: str
 ) -> ResultT:
     """Send a request that has an idempotency key, and look for its effect if Stripe replays a server error.

@@ -3,8 +3,6 @@
 Request bodies and idempotency key suffixes must stay stable: a retry after an upgrade has to send the same request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Literal, cast

@@ -1,7 +1,5 @@
 """Posts to a webhook once, keeping its secret URL out of error messages."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

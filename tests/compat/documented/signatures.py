@@ -6,7 +6,6 @@ import typing
 from collections.abc import Iterator
 from typing import Any
 
-import typing_extensions
 from pydantic import BaseModel
 
 from tests.compat.discovery import is_product_class
@@ -54,7 +53,7 @@ def _walk(hint: Any) -> Iterator[type]:
     origin, arguments = typing.get_origin(hint), typing.get_args(hint)
     if generic := getattr(hint, "__pydantic_generic_metadata__", None):
         origin, arguments = generic["origin"], generic["args"]
-    if origin in (typing.Unpack, typing_extensions.Unpack):
+    if origin is typing.Unpack:
         arguments = _list_hints(typing.get_origin(arguments[0]) or arguments[0])
     if isinstance(hint, list):  # the parameters of a `Callable`
         arguments = hint

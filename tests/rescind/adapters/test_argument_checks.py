@@ -52,10 +52,10 @@ class Parcel:
 
 
 class Line(TypedDict):
-    """Pydantic rejects this class before Python 3.12."""
+    """A dictionary that contains itself."""
 
     amount: NotRequired[int]
-    parts: NotRequired[list["Line"]]
+    parts: NotRequired[list[Line]]
 
 
 class Pair(NamedTuple):

@@ -4,7 +4,7 @@ import json
 import uuid
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Annotated, Any, Generic, Literal, NamedTuple, NotRequired, TypedDict, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple, NotRequired, TypedDict
 
 import pydantic
 import pytest
@@ -22,8 +22,6 @@ from temporalio.testing import ActivityEnvironment
 from rescind import Request
 from rescind.parsing._ignored_fields import find_ignored_fields
 from tests.rescind.adapters.test_argument_checks import Opaque, Parcel, check_plan, define_request
-
-T = TypeVar("T")
 
 
 @dataclass
@@ -55,7 +53,7 @@ class Transfer(BaseModel):
 
     kind: Literal["transfer"]
     iban: str = ""
-    then: "Transfer | None" = None
+    then: Transfer | None = None
 
 
 class Open(PaymentModel, extra="allow"):
@@ -83,7 +81,7 @@ class Legacy(PaymentModel):
         return {"currency": data.get("ccy", "eur"), **data}
 
 
-class Box(BaseModel, Generic[T]):
+class Box[T](BaseModel):
     """A generic model."""
 
     item: T

@@ -1,7 +1,6 @@
 """What `undoable` makes of an activity, and what it refuses."""
 
 import asyncio
-import sys
 from dataclasses import dataclass
 from typing import Any
 
@@ -208,13 +207,12 @@ def test_invalid_declaration_is_rejected_and_registers_no_tool(do: Any, undo: An
 
 
 def test_callbacks_may_name_types_that_only_a_type_checker_imports() -> None:
-    """Python 3.14 evaluates annotations on demand, so they need no quotes there."""
-    hint = "Missing" if sys.version_info >= (3, 14) else "'Missing'"
+    """Python evaluates annotations on demand, so they need no quotes."""
     callbacks: dict[str, Any] = {}
     exec(
-        f"def lookup() -> {hint}: ...\n"
-        f"def system(args: {hint}): return 'mail'\n"
-        f"def undo_args(args: {hint}, result): return [args.to]\n",
+        "def lookup() -> Missing: ...\n"
+        "def system(args: Missing): return 'mail'\n"
+        "def undo_args(args: Missing, result): return [args.to]\n",
         {"__name__": __name__},
         callbacks,
     )

@@ -56,7 +56,7 @@ class ActivityChatModel(BaseChatModel):
     def _llm_type(self) -> str:
         return "scripted"
 
-    def bind_tools(self, *_: Any, **__: Any) -> "ActivityChatModel":
+    def bind_tools(self, *_: Any, **__: Any) -> ActivityChatModel:
         """The model that is asked knows them."""
         return self
 

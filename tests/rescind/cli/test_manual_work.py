@@ -127,7 +127,7 @@ class Letter:
         attempts: int = 0,
         within: timedelta = HOUR,
         is_optional: bool = False,
-    ) -> "Letter":
+    ) -> Letter:
         POSTS[order := uuid.uuid4().hex] = post
 
         async def body() -> str:

@@ -127,7 +127,7 @@ class Order:
     handle: Handle
 
     @classmethod
-    async def start(cls, views: Views, number: str, *, pauses: bool = False, **faults: Exception) -> "Order":
+    async def start(cls, views: Views, number: str, *, pauses: bool = False, **faults: Exception) -> Order:
         FAULTS.update({f"{name} {number}": fault for name, fault in faults.items()})
 
         async def body() -> None:

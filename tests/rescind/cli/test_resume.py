@@ -360,7 +360,7 @@ async def pay_out_after_the_return_window() -> None:
 async def charge_within_a_deadline() -> None:
     try:
         await asyncio.wait_for(call(send_letter, "card", fresh()), 60)
-    except (TimeoutError, ActivityError):
+    except TimeoutError, ActivityError:
         await call(send_letter, "invoice", "")
     await label()
 

@@ -54,7 +54,7 @@ def make(
     *,
     workflow_id: str = "toy",
     task_queue: str = "toy",
-    plan: Annotated[str, typer.Option(help="More of the plan, as JSON.")] = "{}",
+    plan: Annotated[str, typer.Option(description="More of the plan, as JSON.")] = "{}",
 ) -> None:
     """Make things, one after the other."""
     wanted = Plan(**{"world": "toy", "things": things} | json.loads(plan))
@@ -68,7 +68,8 @@ def make(
 
 @app.command()
 def work(
-    task_queue: str = "toy", world: Annotated[str, typer.Option(help="What goes wrong, as JSON.")] = "{}"
+    task_queue: str = "toy",
+    world: Annotated[str, typer.Option(description="What goes wrong, as JSON.")] = "{}",
 ) -> None:
     """Work on what is made; `world` is the plan of the world `toy`."""
     WORLDS["toy"].plan.update(json.loads(world))

@@ -284,7 +284,7 @@ class Painter:
         return await self.paint(call)
 
 
-async def unresolved(call: "Call[Paint]") -> "Painted":
+async def unresolved(call: Call[Paint]) -> Painted:
     """Its annotation names what is not there at run time; it is planted below."""
     return await paint(call)
 

@@ -27,7 +27,7 @@ class _Order(BaseModel):
     codes: RootModel[list[Sensitive[str]]] | None = None
     cards: dict[str, _Card] = {}
     login: _Login | None = None
-    parts: list["_Order"] = []
+    parts: list[_Order] = []
 
 
 def test_nested_optional_aliased_and_recursive_fields() -> None:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 SESSION = boto3.session.Session()
 
 
-def client(url: str, **timeouts: float) -> "S3Client":
+def client(url: str, **timeouts: float) -> S3Client:
     return SESSION.client(
         "s3",
         endpoint_url=url,

@@ -138,7 +138,7 @@ def read_rules(folder: Path) -> Iterator[Any]:
             yield pytest.param([script for row in rows for script in expand(row)], id=f"{file.stem}-{name}")
 
 
-async def check_rule(new_script: Callable[[], "Script"], scripts: list[str]) -> None:
+async def check_rule(new_script: Callable[[], Script], scripts: list[str]) -> None:
     """Run each of a rule's scripts in a new namespace."""
     assert scripts
     for script in scripts:

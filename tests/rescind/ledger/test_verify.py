@@ -156,7 +156,7 @@ def own(server: Server) -> Iterator[tuple[str, str]]:
     server.drop_database("verified")
 
 
-def run(dsn: str) -> "subprocess.CompletedProcess[str]":
+def run(dsn: str) -> subprocess.CompletedProcess[str]:
     """Run the command."""
     command = [sys.executable, "-m", "rescind", "ledger", "verify", "--dsn", dsn]
     return subprocess.run(command, check=False, capture_output=True, text=True)

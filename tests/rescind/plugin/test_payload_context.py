@@ -49,7 +49,7 @@ class Asking(Plain, WithSerializationContext):
     def __init__(self, context: SerializationContext | None = None) -> None:
         self.context = context
 
-    def with_context(self, context: SerializationContext) -> "Asking":
+    def with_context(self, context: SerializationContext) -> Asking:
         """See base class."""
         return Asking(context)
 
@@ -62,7 +62,7 @@ class Asking(Plain, WithSerializationContext):
 class AskingFailures(DefaultFailureConverter, WithSerializationContext):
     """The same for failures."""
 
-    def with_context(self, context: SerializationContext) -> "AskingFailures":
+    def with_context(self, context: SerializationContext) -> AskingFailures:
         """See base class."""
         return AskingFailures()
 
@@ -70,7 +70,7 @@ class AskingFailures(DefaultFailureConverter, WithSerializationContext):
 class AskingPayloads(PydanticPayloadConverter):
     """The same for values."""
 
-    def with_context(self, context: SerializationContext) -> "AskingPayloads":
+    def with_context(self, context: SerializationContext) -> AskingPayloads:
         """See base class."""
         return AskingPayloads()
 

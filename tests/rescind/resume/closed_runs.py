@@ -289,7 +289,7 @@ class Records:
         )
 
     @classmethod
-    def of(cls, *lines: str, **options: Any) -> "Records":
+    def of(cls, *lines: str, **options: Any) -> Records:
         """Build `run-1`, `run-2` and so on. The first line has the ledger's steps."""
         runs = [Run(line) for line in lines]
         return cls({f"run-{n}": run.events for n, run in enumerate(runs, 1)}, runs[0].steps, **options)

@@ -2,7 +2,6 @@
 
 import dataclasses
 import functools
-import sys
 from contextlib import suppress
 
 import psycopg
@@ -225,8 +224,8 @@ async def test_compensation_can_grade_itself(site: Site) -> None:
 
 
 def test_session_type_may_be_imported_only_for_type_checkers() -> None:
-    session, scope = "Session" if sys.version_info >= (3, 14) else "'Session'", {"__name__": __name__}
-    exec(f"def annotated(db: {session}, item: str) -> None: ...", scope)  # older versions need the quotes
+    scope = {"__name__": __name__}
+    exec("def annotated(db: Session, item: str) -> None: ...", scope)
     step = undoable_transaction(list, scope["annotated"], undo=scope["annotated"], detect_conflicts=False)
     assert step.do.__annotations__ == {"item": str, "return": type(None)}
 

@@ -97,7 +97,7 @@ class BookTrip:
             if trip.mistake is not Mistake.OUTSIDE:
                 await self.make("visa", undo="visa")
             await self.book(trip.mistake)
-        except (FailureError, asyncio.CancelledError):
+        except FailureError, asyncio.CancelledError:
             for name in self.undos if trip.mistake is Mistake.MEETS else reversed(self.undos):
                 await do(drop, trip.file, name)
             raise

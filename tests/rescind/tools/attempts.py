@@ -4,7 +4,7 @@ import asyncio
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 from pydantic import JsonValue
 
@@ -12,9 +12,6 @@ from rescind import Catalogue, Request, Tool
 from rescind._core.worker._attempt import AttemptContext, set_current_attempt
 from rescind.ledger import install
 from rescind.testing._harness import StepHarness, create_crashing_runtime
-
-InputT = TypeVar("InputT")
-ResultT = TypeVar("ResultT")
 
 ATTEMPT_SECONDS = 120.0
 """Longer than any healthy call takes on a busy machine."""
@@ -31,7 +28,7 @@ class AttemptRunner:
         self.image = self.image or image
         return self.image
 
-    async def run(
+    async def run[InputT, ResultT](
         self, activity: Callable[[InputT], ResultT], given: InputT, *, seconds: float = ATTEMPT_SECONDS
     ) -> ResultT:
         """Run a blocking activity in a thread, as one attempt that has so many seconds."""
@@ -43,7 +40,7 @@ class AttemptRunner:
         loop = asyncio.get_running_loop()
         return await asyncio.to_thread(attempt)
 
-    async def run_async(
+    async def run_async[InputT, ResultT](
         self,
         activity: Callable[[InputT], Awaitable[ResultT]],
         given: InputT,

@@ -75,7 +75,7 @@ def aws(moto_url: str, closed_address: str, monkeypatch: pytest.MonkeyPatch) -> 
 
 
 @pytest.fixture(scope="session")
-def outside(moto_url: str) -> "S3Client":
+def outside(moto_url: str) -> S3Client:
     """The provider's own client, by which the tests look at the world and change it."""
     return boto3.session.Session().client(
         "s3",

@@ -10,7 +10,7 @@ import uuid
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urljoin, urlsplit
 
 import httpx
@@ -18,10 +18,8 @@ import pytest
 import stripe
 
 from rescind import Call
-from rescind._core.contract._models import RequestT
+from rescind._core.contract._models import Request
 from tests.rescind.tools.clocks import pause_loop_clock
-
-ResultT = TypeVar("ResultT")
 
 
 class FakeProviders:
@@ -34,7 +32,7 @@ class FakeProviders:
             base_addresses={"api": environment.get("RESCIND_STRIPE_API_BASE", stripe.DEFAULT_API_BASE)},
         )
 
-    async def call_stripe(self, call: Callable[..., ResultT], *given: Any) -> ResultT:
+    async def call_stripe[ResultT](self, call: Callable[..., ResultT], *given: Any) -> ResultT:
         """A call of Stripe's own client, in its usual form."""
         return await asyncio.to_thread(call, *given)
 
@@ -113,7 +111,7 @@ class FakeProviders:
         return list((await self.call_stripe(self.stripe.v1.invoices.list, {"customer": customer})).data)
 
 
-def make_call(request: RequestT) -> Call[RequestT]:
+def make_call[RequestT: Request](request: RequestT) -> Call[RequestT]:
     """A call with keys of its own."""
     key = f"rsc-{uuid.uuid4().hex}"
     return Call[RequestT](request=request, key=key, undo_key=f"{key}-u")

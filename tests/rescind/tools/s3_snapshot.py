@@ -8,7 +8,7 @@ if TYPE_CHECKING:
     from mypy_boto3_s3.client import S3Client
 
 
-def snapshot(s3: "S3Client", bucket: str) -> Any:
+def snapshot(s3: S3Client, bucket: str) -> Any:
     """None without the bucket; else its tags and each version of each object with content, headers and tags."""
     try:
         s3.head_bucket(Bucket=bucket)
@@ -24,14 +24,14 @@ def snapshot(s3: "S3Client", bucket: str) -> Any:
     }
 
 
-def _tags(s3: "S3Client", bucket: str) -> Any:
+def _tags(s3: S3Client, bucket: str) -> Any:
     try:
         return s3.get_bucket_tagging(Bucket=bucket)["TagSet"]
     except ClientError:
         return []
 
 
-def _version(s3: "S3Client", bucket: str, each: Any) -> dict[str, Any]:
+def _version(s3: S3Client, bucket: str, each: Any) -> dict[str, Any]:
     which: dict[str, Any] = {"Bucket": bucket, "Key": each["Key"], "VersionId": each["VersionId"]}
     answer: dict[str, Any] = {**s3.get_object(**which)}
     content = answer.pop("Body").read()

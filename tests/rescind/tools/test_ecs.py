@@ -35,7 +35,7 @@ pytestmark = pytest.mark.release
 
 
 @pytest.fixture
-def ecs(moto_url: str, aws: None, monkeypatch: pytest.MonkeyPatch) -> Iterator["ECSClient"]:
+def ecs(moto_url: str, aws: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[ECSClient]:
     """The provider's own client, with a cluster `test` in which new tasks run at once."""
     monkeypatch.setenv("MOTO_ECS_SERVICE_RUNNING", "1")  # so many tasks of a new service run, says moto
     client = with_cluster(moto_url, monkeypatch)
@@ -44,7 +44,7 @@ def ecs(moto_url: str, aws: None, monkeypatch: pytest.MonkeyPatch) -> Iterator["
         client.delete_service(cluster="test", service=arn, force=True)
 
 
-def with_cluster(url: str, monkeypatch: pytest.MonkeyPatch) -> "ECSClient":
+def with_cluster(url: str, monkeypatch: pytest.MonkeyPatch) -> ECSClient:
     """The client of an ECS with that cluster, to which the worker's environment points."""
     monkeypatch.setenv("RESCIND_ECS_ENDPOINT", url)
     client = boto3.session.Session().client("ecs", endpoint_url=url, config=Config(proxies={}))
@@ -73,7 +73,7 @@ def receipt(call: Call[DeployService], result: DeployedService) -> Receipt[Deplo
     return Receipt(call=call, result=result)
 
 
-def snapshot(ecs: "ECSClient", service: str) -> dict[str, Any]:
+def snapshot(ecs: ECSClient, service: str) -> dict[str, Any]:
     """The service with its tags and all active task definitions of its family."""
     found = ecs.describe_services(cluster="test", services=[service], include=["TAGS"])["services"]
     kept = ("taskDefinition", "desiredCount", "tags", "launchType", "status")
@@ -85,7 +85,7 @@ def snapshot(ecs: "ECSClient", service: str) -> dict[str, Any]:
     }
 
 
-async def test_new_service_deploys_once_and_undo_deletes_it(ecs: "ECSClient", service: str) -> None:
+async def test_new_service_deploys_once_and_undo_deletes_it(ecs: ECSClient, service: str) -> None:
     """It runs the image, is found, is deployed once for two calls, and its undo deletes it."""
     before, attempts, call = snapshot(ecs, service), AttemptRunner(), wanted(service)
     result = await attempts.run(deploy_service, call)
@@ -101,7 +101,7 @@ async def test_new_service_deploys_once_and_undo_deletes_it(ecs: "ECSClient", se
     assert await attempts.run(find_service, call) == Absent()
 
 
-async def test_undo_of_new_revision_restores_previous_revision(ecs: "ECSClient", service: str) -> None:
+async def test_undo_of_new_revision_restores_previous_revision(ecs: ECSClient, service: str) -> None:
     """It replaces the first in the same service, and its undo lets the service run the first again."""
     await AttemptRunner().run(deploy_service, wanted(service))
     before, attempts, call = snapshot(ecs, service), AttemptRunner(), wanted(service, "2")
@@ -117,14 +117,14 @@ async def test_undo_of_new_revision_restores_previous_revision(ecs: "ECSClient",
 
 
 @pytest.fixture
-def lagging(aws: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator["ECSClient"]:
+def lagging(aws: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ECSClient]:
     """The client of an ECS that shows the tools what was there up to a second ago."""
     with serve_fake_aws(RememberingAws(tmp_path / "aws.jsonl")) as url:
         monkeypatch.setenv("RESCIND_AWS_SHOWN_WITHIN", "2")
         yield with_cluster(url, monkeypatch)
 
 
-async def test_ecs_shows_what_was_there_before(lagging: "ECSClient", service: str) -> None:
+async def test_ecs_shows_what_was_there_before(lagging: ECSClient, service: str) -> None:
     """Old answers neither fail a deployment nor let its undo, or a lookup, believe that there is none."""
     before, attempts, call = snapshot(lagging, service), AttemptRunner(), wanted(service)
     result = await attempts.run(deploy_service, call)
@@ -141,7 +141,7 @@ async def test_ecs_shows_what_was_there_before(lagging: "ECSClient", service: st
 
 
 async def test_undo_with_delayed_stale_response_restores_previous_revision(
-    lagging: "ECSClient", service: str, monkeypatch: pytest.MonkeyPatch
+    lagging: ECSClient, service: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It tells of when it was asked for; by then ECS could still show what was there before."""
     monkeypatch.setenv("RESCIND_AWS_SHOWN_WITHIN", "1")
@@ -161,7 +161,7 @@ async def test_undo_with_delayed_stale_response_restores_previous_revision(
 
 
 @pytest.fixture
-def disagreeing(lagging: "ECSClient") -> Iterator[list[str]]:
+def disagreeing(lagging: ECSClient) -> Iterator[list[str]]:
     """Every second answer of ECS to the tools shows no service; the list is of all requests."""
     asked = list[str]()
 
@@ -175,7 +175,7 @@ def disagreeing(lagging: "ECSClient") -> Iterator[list[str]]:
 
 
 async def test_undo_deletes_service_missing_from_one_response(
-    lagging: "ECSClient", disagreeing: list[str], service: str
+    lagging: ECSClient, disagreeing: list[str], service: str
 ) -> None:
     """The undo has seen it, so it is deleted, whatever the next answer is."""
     before, attempts, call = snapshot(lagging, service), AttemptRunner(), wanted(service)
@@ -187,7 +187,7 @@ async def test_undo_deletes_service_missing_from_one_response(
 
 
 async def test_unhealthy_service_missing_from_one_response_is_rolled_back(
-    lagging: "ECSClient", disagreeing: list[str], service: str
+    lagging: ECSClient, disagreeing: list[str], service: str
 ) -> None:
     """It is taken back all the same, as the error says."""
     before = snapshot(lagging, service)
@@ -204,7 +204,7 @@ async def test_unhealthy_service_missing_from_one_response_is_rolled_back(
     assert snapshot(lagging, service) == before
 
 
-async def test_ecs_has_too_many_questions(ecs: "ECSClient", service: str) -> None:
+async def test_ecs_has_too_many_questions(ecs: ECSClient, service: str) -> None:
     """A question that is refused during a deployment says nothing of it: it goes on, and another attempt watches."""
     await AttemptRunner().run(deploy_service, wanted(service))
     attempts, call = AttemptRunner(), wanted(service, "2")
@@ -223,9 +223,7 @@ async def test_ecs_has_too_many_questions(ecs: "ECSClient", service: str) -> Non
     assert snapshot(ecs, service)["services"][0]["taskDefinition"] == found.result.task_definition
 
 
-async def test_deployment_without_rollout_state_completes_by_task_count(
-    ecs: "ECSClient", service: str
-) -> None:
+async def test_deployment_without_rollout_state_completes_by_task_count(ecs: ECSClient, service: str) -> None:
     """Behind a Classic Load Balancer ECS gives none; then the number of tasks tells."""
 
     def without(parsed: dict[str, Any], **_: Any) -> None:
@@ -237,7 +235,7 @@ async def test_deployment_without_rollout_state_completes_by_task_count(
         assert (await AttemptRunner().run(deploy_service, wanted(service))).changed
 
 
-async def test_deploy_over_deregistered_revision_is_rejected(ecs: "ECSClient", service: str) -> None:
+async def test_deploy_over_deregistered_revision_is_rejected(ecs: ECSClient, service: str) -> None:
     """It could not be deployed again, so the step is refused before anything is done."""
     first = await AttemptRunner().run(deploy_service, wanted(service))
     ecs.deregister_task_definition(taskDefinition=first.task_definition)
@@ -269,7 +267,7 @@ def container(name: str) -> dict[str, Any]:
     }
 
 
-def furnished(ecs: "ECSClient", service: str, *containers: str) -> None:
+def furnished(ecs: ECSClient, service: str, *containers: str) -> None:
     """A service with all that people give to one, as something else than the tool has made it."""
     made = ecs.register_task_definition(
         family=service, containerDefinitions=[container(name) for name in containers], **FURNISHED
@@ -280,7 +278,7 @@ def furnished(ecs: "ECSClient", service: str, *containers: str) -> None:
     )
 
 
-async def test_another_image_for_a_furnished_service(ecs: "ECSClient", service: str) -> None:
+async def test_another_image_for_a_furnished_service(ecs: ECSClient, service: str) -> None:
     """Ports, secrets, log, roles and size stay; a variable of the request is set beside those that are there."""
     furnished(ecs, service, "proxy", service)
     result = await AttemptRunner().run(deploy_service, wanted(service, "2", memory=4096))
@@ -298,7 +296,7 @@ async def test_another_image_for_a_furnished_service(ecs: "ECSClient", service: 
     )
 
 
-async def test_it_is_not_clear_which_container_is_meant(ecs: "ECSClient", service: str) -> None:
+async def test_it_is_not_clear_which_container_is_meant(ecs: ECSClient, service: str) -> None:
     """With several, none of which is called like the service, nothing is done."""
     furnished(ecs, service, "one", "two")
     before = snapshot(ecs, service)
@@ -317,7 +315,7 @@ async def test_incomplete_deployment_is_rolled_back_after_its_time_limit(
         await never_complete(with_cluster(url, monkeypatch), service)
 
 
-async def never_complete(ecs: "ECSClient", service: str) -> None:
+async def never_complete(ecs: ECSClient, service: str) -> None:
     before, attempts = snapshot(ecs, service), AttemptRunner()
     with pytest.raises(Refused, match="was not healthy after"):
         await attempts.run(deploy_service, wanted(service, healthy_within=0.2))
@@ -337,7 +335,7 @@ async def never_complete(ecs: "ECSClient", service: str) -> None:
     assert await slow.run(find_service, wanted(service, "2")) == Absent()
 
 
-async def test_there_is_no_such_cluster(ecs: "ECSClient", service: str) -> None:
+async def test_there_is_no_such_cluster(ecs: ECSClient, service: str) -> None:
     """The call is refused before anything is registered."""
     before = snapshot(ecs, service)
     with pytest.raises(Exception, match="Cluster not found"):
@@ -345,7 +343,7 @@ async def test_there_is_no_such_cluster(ecs: "ECSClient", service: str) -> None:
     assert snapshot(ecs, service) == before
 
 
-async def test_undo_after_later_deployment_raises_conflict(ecs: "ECSClient", service: str) -> None:
+async def test_undo_after_later_deployment_raises_conflict(ecs: ECSClient, service: str) -> None:
     """The undo is a conflict, and what they deployed goes on running."""
     await AttemptRunner().run(deploy_service, wanted(service))
     attempts, call = AttemptRunner(), wanted(service, "2")
@@ -358,7 +356,7 @@ async def test_undo_after_later_deployment_raises_conflict(ecs: "ECSClient", ser
     assert snapshot(ecs, service) == after
 
 
-async def test_simultaneous_deployment_is_not_rolled_back(ecs: "ECSClient", service: str) -> None:
+async def test_simultaneous_deployment_is_not_rolled_back(ecs: ECSClient, service: str) -> None:
     other = await AttemptRunner().run(deploy_service, wanted(service))
     await AttemptRunner().run(deploy_service, wanted(service, "2"))
     attempts, call = AttemptRunner(), wanted(service, "3")
@@ -372,7 +370,7 @@ async def test_simultaneous_deployment_is_not_rolled_back(ecs: "ECSClient", serv
     assert len(snapshot(ecs, service)["definitions"]) == 3
 
 
-async def test_lookup_keeps_an_unhealthy_service(ecs: "ECSClient", service: str) -> None:
+async def test_lookup_keeps_an_unhealthy_service(ecs: ECSClient, service: str) -> None:
     attempts = AttemptRunner()
     await attempts.run(deploy_service, wanted(service))
     after = snapshot(ecs, service)
@@ -387,9 +385,7 @@ async def test_lookup_keeps_an_unhealthy_service(ecs: "ECSClient", service: str)
     assert snapshot(ecs, service) == after
 
 
-async def test_undo_keeps_created_service_that_was_scaled_or_redeployed(
-    ecs: "ECSClient", service: str
-) -> None:
+async def test_undo_keeps_created_service_that_was_scaled_or_redeployed(ecs: ECSClient, service: str) -> None:
     """The service that the step made is not deleted."""
     attempts, call = AttemptRunner(), wanted(service)
     result = await attempts.run(deploy_service, call)
@@ -407,7 +403,7 @@ async def test_undo_keeps_created_service_that_was_scaled_or_redeployed(
 
 
 async def test_undo_with_deregistered_previous_definition_raises_conflict(
-    ecs: "ECSClient", service: str
+    ecs: ECSClient, service: str
 ) -> None:
     """The undo is a conflict, and the new revision goes on running."""
     first = await AttemptRunner().run(deploy_service, wanted(service))
@@ -420,7 +416,7 @@ async def test_undo_with_deregistered_previous_definition_raises_conflict(
     assert snapshot(ecs, service) == after
 
 
-async def test_undoing_a_deployment_that_never_was(ecs: "ECSClient", service: str) -> None:
+async def test_undoing_a_deployment_that_never_was(ecs: ECSClient, service: str) -> None:
     """Nothing is undone, although the service is there."""
     await AttemptRunner().run(deploy_service, wanted(service))
     before, call = snapshot(ecs, service), wanted(service, "2")
@@ -433,7 +429,7 @@ async def test_undoing_a_deployment_that_never_was(ecs: "ECSClient", service: st
 
 
 async def test_undo_after_manual_service_deletion_deregisters_definition(
-    ecs: "ECSClient", service: str
+    ecs: ECSClient, service: str
 ) -> None:
     """The undo retires the task definition, and there is nothing else to do."""
     before, attempts, call = snapshot(ecs, service), AttemptRunner(), wanted(service)
@@ -446,7 +442,7 @@ async def test_undo_after_manual_service_deletion_deregisters_definition(
 @pytest.mark.parametrize("there", [False, True])
 @pytest.mark.parametrize("point", ["registered", "deployed"])
 async def test_interrupted_deployment_can_be_undone_or_completed(
-    ecs: "ECSClient", service: str, point: str, *, there: bool
+    ecs: ECSClient, service: str, point: str, *, there: bool
 ) -> None:
     """A registration is a partial effect, which the undo removes; another attempt completes either."""
     previous = None
@@ -490,7 +486,7 @@ async def test_interrupted_deployment_can_be_undone_or_completed(
 
 
 async def test_deploy_to_unreachable_endpoint_raises_connection_error(
-    ecs: "ECSClient", service: str, closed_address: str, monkeypatch: pytest.MonkeyPatch
+    ecs: ECSClient, service: str, closed_address: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nothing happened."""
     monkeypatch.setenv("RESCIND_ECS_ENDPOINT", f"http://{closed_address}")
@@ -498,7 +494,7 @@ async def test_deploy_to_unreachable_endpoint_raises_connection_error(
         await AttemptRunner().run(deploy_service, wanted(service))
 
 
-async def test_no_time_is_left(ecs: "ECSClient", service: str) -> None:
+async def test_no_time_is_left(ecs: ECSClient, service: str) -> None:
     """Nothing is sent that could not be answered within the attempt."""
     before = snapshot(ecs, service)
     with pytest.raises(NothingHappened):

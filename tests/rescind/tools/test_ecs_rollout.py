@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -28,7 +28,6 @@ from tests.rescind.tools.ecs_stub import EcsStub
 
 pytestmark = pytest.mark.release
 
-T = TypeVar("T")
 
 ONE_POLL_SECONDS = 30
 """An attempt of this length reads the deployment's status only once, because the fixture reserves all of it."""
@@ -70,7 +69,7 @@ class Step:
             restore_service, Receipt(call=self.call, result=result, before=self.attempts.image)
         )
 
-    async def _retry(self, activity: Callable[[Any], T], given: object) -> T:
+    async def _retry[T](self, activity: Callable[[Any], T], given: object) -> T:
         for _ in range(DEPLOY_SERVICE.retries.tries):
             with suppress(StillRollingOut, Unfinished):
                 return await self.attempts.run(activity, given, seconds=self.seconds)

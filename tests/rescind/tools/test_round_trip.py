@@ -118,7 +118,7 @@ async def test_branch_is_found_and_undone(tmp_path: Path, monkeypatch: pytest.Mo
 
 
 @pytest.mark.usefixtures("aws")
-async def test_overwritten_object_is_found_and_undone(outside: "S3Client", bucket_name: str) -> None:
+async def test_overwritten_object_is_found_and_undone(outside: S3Client, bucket_name: str) -> None:
     outside.create_bucket(Bucket=bucket_name)
     outside.put_object(Bucket=bucket_name, Key="k", Body=b"old")
     request = PutObject(bucket=bucket_name, key="k", body="new")

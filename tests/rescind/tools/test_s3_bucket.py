@@ -49,7 +49,7 @@ def receipt(call: Call[CreateBucket], before: JsonValue = None) -> Receipt[Creat
     return Receipt[CreateBucket, Bucket](call=call, before=before, result=made)
 
 
-def test_created_bucket_is_tagged_found_and_undone_exactly(outside: "S3Client", bucket_name: str) -> None:
+def test_created_bucket_is_tagged_found_and_undone_exactly(outside: S3Client, bucket_name: str) -> None:
     """It carries the call's key, the lookup agrees with the result, and the undo leaves no bucket."""
     call = asked(bucket_name)
     assert find_bucket(call) == Absent()
@@ -64,7 +64,7 @@ def test_created_bucket_is_tagged_found_and_undone_exactly(outside: "S3Client", 
 
 
 def test_bucket_is_created_in_configured_region(
-    outside: "S3Client", bucket_name: str, monkeypatch: pytest.MonkeyPatch
+    outside: S3Client, bucket_name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It is created in the worker's region, which outside us-east-1 has to be said."""
     monkeypatch.setenv("AWS_REGION", "eu-west-1")
@@ -76,7 +76,7 @@ def test_bucket_is_created_in_configured_region(
 
 @pytest.mark.parametrize("key", [None, "another"])
 async def test_existing_bucket_is_rejected_and_never_deleted(
-    outside: "S3Client", bucket_name: str, key: str | None
+    outside: S3Client, bucket_name: str, key: str | None
 ) -> None:
     """It is refused although creating it again would succeed, remembered nothing of, and never deleted."""
     if key:
@@ -93,34 +93,34 @@ async def test_existing_bucket_is_rejected_and_never_deleted(
     assert snapshot(outside, bucket_name) == before
 
 
-def _object(s3: "S3Client", bucket: str) -> None:
+def _object(s3: S3Client, bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key="theirs", Body=b"work")
 
 
-def _older_version(s3: "S3Client", bucket: str) -> None:
+def _older_version(s3: S3Client, bucket: str) -> None:
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
     _object(s3, bucket)
     s3.delete_object(Bucket=bucket, Key="theirs")
 
 
-def _delete_marker(s3: "S3Client", bucket: str) -> None:
+def _delete_marker(s3: S3Client, bucket: str) -> None:
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
     version = s3.put_object(Bucket=bucket, Key="theirs", Body=b"work")["VersionId"]
     s3.delete_object(Bucket=bucket, Key="theirs")
     s3.delete_object(Bucket=bucket, Key="theirs", VersionId=version)
 
 
-def _upload(s3: "S3Client", bucket: str) -> None:
+def _upload(s3: S3Client, bucket: str) -> None:
     s3.create_multipart_upload(Bucket=bucket, Key="theirs")
 
 
-def _tag(s3: "S3Client", bucket: str) -> None:
+def _tag(s3: S3Client, bucket: str) -> None:
     s3.put_bucket_tagging(Bucket=bucket, Tagging={"TagSet": [{"Key": "owner", "Value": "them"}]})
 
 
 @pytest.mark.parametrize("theirs", [_object, _older_version, _delete_marker, _upload, _tag])
 def test_undo_of_used_or_retagged_bucket_raises_conflict(
-    outside: "S3Client", bucket_name: str, theirs: Any
+    outside: S3Client, bucket_name: str, theirs: Any
 ) -> None:
     """Whatever they put into it, or their tags in place of ours, is a conflict and survives."""
     create_bucket(asked(bucket_name))
@@ -139,7 +139,7 @@ def without_tags() -> Iterator[str]:
 
 
 @pytest.fixture
-def there(without_tags: str, monkeypatch: pytest.MonkeyPatch) -> "S3Client":
+def there(without_tags: str, monkeypatch: pytest.MonkeyPatch) -> S3Client:
     """Its client, by which the world is looked at; the worker's environment points there too."""
     monkeypatch.setenv("RESCIND_S3_ENDPOINT", without_tags)
     return boto3.session.Session().client("s3", endpoint_url=without_tags, config=Config(proxies={}))
@@ -162,7 +162,7 @@ asyncio.run(OnDisk().run(create_bucket, call))
 
 @pytest.mark.release
 async def test_killed_between_create_and_tag(
-    without_tags: str, there: "S3Client", bucket_name: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    without_tags: str, there: S3Client, bucket_name: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """The untagged bucket is told by what was remembered and when it was created; a retry tags it."""
     remembered = tmp_path / "image.json"
@@ -186,7 +186,7 @@ async def test_killed_between_create_and_tag(
     assert snapshot(there, bucket_name) is None
 
 
-async def test_lookup_leaves_an_untagged_bucket_to_the_retry(outside: "S3Client", bucket_name: str) -> None:
+async def test_lookup_leaves_an_untagged_bucket_to_the_retry(outside: S3Client, bucket_name: str) -> None:
     ledger, call = AttemptRunner(), asked(bucket_name)
     made = await ledger.run(create_bucket, call)
     outside.delete_bucket_tagging(Bucket=bucket_name)
@@ -199,7 +199,7 @@ async def test_lookup_leaves_an_untagged_bucket_to_the_retry(outside: "S3Client"
 
 @pytest.mark.parametrize("at", ["2020-01-01T00:00:00Z", "2099-01-01T00:00:00Z", None])
 async def test_untagged_bucket_with_other_creation_time_is_unknown_and_kept(
-    outside: "S3Client", bucket_name: str, at: str | None
+    outside: S3Client, bucket_name: str, at: str | None
 ) -> None:
     """When its time of creation does not fit the attempt, nobody guesses, and nothing is deleted."""
     outside.create_bucket(Bucket=bucket_name)
@@ -215,7 +215,7 @@ async def test_untagged_bucket_with_other_creation_time_is_unknown_and_kept(
     "date", ["", "yesterday", "Tue, 01 Dec 2026 14:50:59 GMT, Tue, 01 Dec 2026 14:50:59 GMT"]
 )
 async def test_invalid_date_header_is_treated_as_missing_server_time(
-    moto_url: str, outside: "S3Client", bucket_name: str, monkeypatch: pytest.MonkeyPatch, date: str
+    moto_url: str, outside: S3Client, bucket_name: str, monkeypatch: pytest.MonkeyPatch, date: str
 ) -> None:
     """It is as if S3 had told no time: the bucket is made all the same, and one without our tag is in doubt."""
 
@@ -247,7 +247,7 @@ OUTCOMES: dict[Fault, Evidence] = {
 @pytest.mark.release
 @pytest.mark.parametrize("fault", OUTCOMES)
 async def test_create_failure_is_classified_and_resolved_by_lookup(
-    moto_url: str, outside: "S3Client", bucket_name: str, monkeypatch: pytest.MonkeyPatch, fault: Fault
+    moto_url: str, outside: S3Client, bucket_name: str, monkeypatch: pytest.MonkeyPatch, fault: Fault
 ) -> None:
     """Refused and throttled calls did nothing; after every other the lookup tells, and the undo restores."""
     async with HttpFaults(moto_url, S3) as proxy:
@@ -268,7 +268,7 @@ async def test_create_failure_is_classified_and_resolved_by_lookup(
 
 @pytest.mark.parametrize("fault", [Fault.REFUSE, Fault.UNAVAILABLE, Fault.ERROR_AFTER])
 async def test_tagging_failure_after_create_leaves_outcome_unknown(
-    without_tags: str, there: "S3Client", bucket_name: str, monkeypatch: pytest.MonkeyPatch, fault: Fault
+    without_tags: str, there: S3Client, bucket_name: str, monkeypatch: pytest.MonkeyPatch, fault: Fault
 ) -> None:
     """The bucket stands already, so the error of the second request proves nothing; the lookup finds it."""
     async with HttpFaults(without_tags, S3) as proxy:
@@ -285,7 +285,7 @@ async def test_tagging_failure_after_create_leaves_outcome_unknown(
 
 
 async def test_undo_retry_after_lost_response_succeeds(
-    moto_url: str, outside: "S3Client", bucket_name: str, monkeypatch: pytest.MonkeyPatch
+    moto_url: str, outside: S3Client, bucket_name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The second undo finds no bucket, and that is success."""
     async with HttpFaults(moto_url, S3) as proxy:
@@ -300,7 +300,7 @@ async def test_undo_retry_after_lost_response_succeeds(
     assert snapshot(outside, bucket_name) is None
 
 
-async def test_attempt_with_too_little_time_creates_no_bucket(outside: "S3Client", bucket_name: str) -> None:
+async def test_attempt_with_too_little_time_creates_no_bucket(outside: S3Client, bucket_name: str) -> None:
     """A request that could not be answered within the attempt is not sent."""
     with pytest.raises(Exception, match="Nothing was sent") as caught:
         await AttemptRunner().run(create_bucket, asked(bucket_name), seconds=3)
@@ -309,7 +309,7 @@ async def test_attempt_with_too_little_time_creates_no_bucket(outside: "S3Client
 
 
 async def test_s3_does_not_show_the_bucket_yet(
-    outside: "S3Client", bucket_name: str, monkeypatch: pytest.MonkeyPatch
+    outside: S3Client, bucket_name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What is not shown a moment after it was made is not believed gone: it is found, and undone."""
     monkeypatch.setenv("RESCIND_AWS_SHOWN_WITHIN", "100")
@@ -330,7 +330,7 @@ async def test_s3_does_not_show_the_bucket_yet(
 
 
 async def test_lookup_finds_bucket_from_later_attempt_despite_stale_404(
-    outside: "S3Client", bucket_name: str, monkeypatch: pytest.MonkeyPatch
+    outside: S3Client, bucket_name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What was remembered tells when the first attempt looked, not when a later one created the bucket."""
     monkeypatch.setenv("RESCIND_AWS_SHOWN_WITHIN", "100")
@@ -358,7 +358,7 @@ async def test_lookup_finds_bucket_despite_stale_404_without_date_header(
         assert await ledger.run(find_bucket, asked(bucket_name)) == Applied(result=made)
 
 
-def test_s3_still_shows_a_bucket_that_was_deleted(outside: "S3Client", bucket_name: str) -> None:
+def test_s3_still_shows_a_bucket_that_was_deleted(outside: S3Client, bucket_name: str) -> None:
     """Where HEAD finds it and its tags are gone, it is gone."""
     outside.create_bucket(Bucket=bucket_name)
     with stub_aws_response("GetBucketTagging", 404, "NoSuchBucket"):
@@ -370,7 +370,7 @@ def test_s3_still_shows_a_bucket_that_was_deleted(outside: "S3Client", bucket_na
 
 
 async def test_retry_after_stale_404_recognizes_own_bucket_by_tag(
-    outside: "S3Client", bucket_name: str, monkeypatch: pytest.MonkeyPatch
+    outside: S3Client, bucket_name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The next one, which S3 tells of no bucket, finds its own tag on it and not "another client"."""
     monkeypatch.setenv("AWS_DEFAULT_REGION", "eu-central-1")
@@ -382,7 +382,7 @@ async def test_retry_after_stale_404_recognizes_own_bucket_by_tag(
 
 
 async def test_create_without_tag_support_deletes_bucket_and_is_rejected(
-    outside: "S3Client", bucket_name: str
+    outside: S3Client, bucket_name: str
 ) -> None:
     """The bucket could not be proven to be ours, so it is deleted again and the step refused."""
     with (

@@ -45,7 +45,7 @@ OLD: dict[str, Any] = {
 
 
 @pytest.fixture
-def bucket(aws: None, outside: "S3Client", bucket_name: str) -> str:
+def bucket(aws: None, outside: S3Client, bucket_name: str) -> str:
     outside.create_bucket(Bucket=bucket_name)
     return bucket_name
 
@@ -64,24 +64,24 @@ async def put(bucket: str) -> Receipt[PutObject, StoredObject]:
     return receipt(call, await attempts.run(put_object, call), attempts.image)
 
 
-def _nothing(s3: "S3Client", bucket: str) -> None:
+def _nothing(s3: S3Client, bucket: str) -> None:
     pass
 
 
-def _old(s3: "S3Client", bucket: str) -> None:
+def _old(s3: S3Client, bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key=KEY, **OLD)
 
 
-def _versions(s3: "S3Client", bucket: str) -> None:
+def _versions(s3: S3Client, bucket: str) -> None:
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
 
 
-def _versions_and_old(s3: "S3Client", bucket: str) -> None:
+def _versions_and_old(s3: S3Client, bucket: str) -> None:
     _versions(s3, bucket)
     _old(s3, bucket)
 
 
-def _old_then_versions(s3: "S3Client", bucket: str) -> None:
+def _old_then_versions(s3: S3Client, bucket: str) -> None:
     _old(s3, bucket)
     _versions(s3, bucket)
 
@@ -92,7 +92,7 @@ World = Callable[["S3Client", str], None]
 
 @pytest.mark.parametrize("world", WORLDS)
 async def test_put_writes_once_and_undo_restores_previous_state(
-    outside: "S3Client", bucket: str, world: World
+    outside: S3Client, bucket: str, world: World
 ) -> None:
     """Written once however often, found as answered, and undone to the same content, headers, tags and versions."""
     world(outside, bucket)
@@ -114,7 +114,7 @@ async def test_put_writes_once_and_undo_restores_previous_state(
 
 @pytest.mark.parametrize("world", [_nothing, _old, _versions_and_old])
 async def test_undo_of_put_that_never_ran_changes_nothing(
-    outside: "S3Client", bucket: str, world: World
+    outside: S3Client, bucket: str, world: World
 ) -> None:
     """It changes nothing."""
     world(outside, bucket)
@@ -126,28 +126,28 @@ async def test_undo_of_put_that_never_ran_changes_nothing(
     assert snapshot(outside, bucket) == before
 
 
-def _overwritten(s3: "S3Client", bucket: str) -> None:
+def _overwritten(s3: S3Client, bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key=KEY, Body=b"theirs")
 
 
-def _same_content(s3: "S3Client", bucket: str) -> None:
+def _same_content(s3: S3Client, bucket: str) -> None:
     s3.put_object(Bucket=bucket, Key=KEY, Body=b"new")
 
 
-def _tagged(s3: "S3Client", bucket: str) -> None:
+def _tagged(s3: S3Client, bucket: str) -> None:
     s3.put_object_tagging(Bucket=bucket, Key=KEY, Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
 
 
-def _header_changed(s3: "S3Client", bucket: str) -> None:
+def _header_changed(s3: S3Client, bucket: str) -> None:
     metadata = s3.head_object(Bucket=bucket, Key=KEY)["Metadata"]
     s3.put_object(Bucket=bucket, Key=KEY, Body=b"new", Metadata=metadata, CacheControl="no-store")
 
 
-def _published(s3: "S3Client", bucket: str) -> None:
+def _published(s3: S3Client, bucket: str) -> None:
     s3.put_object_acl(Bucket=bucket, Key=KEY, ACL="public-read")
 
 
-def _deleted(s3: "S3Client", bucket: str) -> None:
+def _deleted(s3: S3Client, bucket: str) -> None:
     s3.delete_object(Bucket=bucket, Key=KEY)
 
 
@@ -155,7 +155,7 @@ def _deleted(s3: "S3Client", bucket: str) -> None:
     "theirs", [_overwritten, _same_content, _tagged, _header_changed, _published, _deleted]
 )
 async def test_undo_after_external_object_change_raises_conflict(
-    outside: "S3Client", bucket: str, theirs: World
+    outside: S3Client, bucket: str, theirs: World
 ) -> None:
     """Whatever they did to an object that had overwritten one is a conflict and survives."""
     _old(outside, bucket)
@@ -172,7 +172,7 @@ async def test_undo_after_external_object_change_raises_conflict(
 
 @pytest.mark.parametrize("theirs", [_overwritten, _deleted])
 async def test_undo_after_newer_external_version_raises_conflict(
-    outside: "S3Client", bucket: str, theirs: World
+    outside: S3Client, bucket: str, theirs: World
 ) -> None:
     """It is a conflict and survives; the lookup finds ours beneath it."""
     _versions_and_old(outside, bucket)
@@ -186,7 +186,7 @@ async def test_undo_after_newer_external_version_raises_conflict(
     assert await ledger.run(find_object, asked(bucket)) == Applied(result=made)
 
 
-async def test_undo_after_manual_deletion_removes_only_own_version(outside: "S3Client", bucket: str) -> None:
+async def test_undo_after_manual_deletion_removes_only_own_version(outside: S3Client, bucket: str) -> None:
     """When there was none before, nothing is left to undo; with versions, ours is removed from beneath."""
     before, ledger = snapshot(outside, bucket), AttemptRunner()
     made = await ledger.run(put_object, asked(bucket))
@@ -204,7 +204,7 @@ async def test_undo_after_manual_deletion_removes_only_own_version(outside: "S3C
     assert len(left["deleted"]) == 1
 
 
-async def test_put_of_identical_object_and_its_undo_change_nothing(outside: "S3Client", bucket: str) -> None:
+async def test_put_of_identical_object_and_its_undo_change_nothing(outside: S3Client, bucket: str) -> None:
     """Nothing is written, the result says so, and its undo changes nothing."""
     outside.put_object(
         Bucket=bucket, Key=KEY, Body=b"new", ContentType="text/plain; charset=utf-8", Metadata={"owner": "us"}
@@ -217,7 +217,7 @@ async def test_put_of_identical_object_and_its_undo_change_nothing(outside: "S3C
     assert snapshot(outside, bucket) == before
 
 
-async def test_versioning_that_is_enabled_after_the_step(outside: "S3Client", bucket: str) -> None:
+async def test_versioning_that_is_enabled_after_the_step(outside: S3Client, bucket: str) -> None:
     """The object is as before, and the undo says what it could not take away."""
     made = await put(bucket)
     _versions(outside, bucket)
@@ -226,7 +226,7 @@ async def test_versioning_that_is_enabled_after_the_step(outside: "S3Client", bu
     assert "older version" in (undone.detail or "")
 
 
-async def test_put_over_unrestorable_object_is_rejected(outside: "S3Client", bucket: str) -> None:
+async def test_put_over_unrestorable_object_is_rejected(outside: S3Client, bucket: str) -> None:
     """An object too large to keep is refused, except where the bucket keeps it; so is suspended versioning."""
     outside.put_object(Bucket=bucket, Key=KEY, Body=b"x" * (256 * 1024 + 1))
     before = snapshot(outside, bucket)
@@ -240,7 +240,7 @@ async def test_put_over_unrestorable_object_is_rejected(outside: "S3Client", buc
         await AttemptRunner().run(put_object, asked(bucket, "key-2", "newer"))
 
 
-async def test_concurrent_write_before_put_is_not_overwritten(outside: "S3Client", bucket: str) -> None:
+async def test_concurrent_write_before_put_is_not_overwritten(outside: S3Client, bucket: str) -> None:
     """The put is conditional: theirs survives, and the attempt proves that it did nothing."""
     ledger = AttemptRunner()
     store = ledger.store
@@ -256,7 +256,7 @@ async def test_concurrent_write_before_put_is_not_overwritten(outside: "S3Client
 
 
 async def test_retry_does_not_overwrite_object_changed_since_before_image(
-    outside: "S3Client", bucket: str
+    outside: S3Client, bucket: str
 ) -> None:
     """A later attempt writes only over what the first one saw, while that one is unproven."""
     _old(outside, bucket)
@@ -280,7 +280,7 @@ OUTCOMES: dict[Fault, Evidence] = {
 
 @pytest.mark.parametrize("fault", OUTCOMES)
 async def test_put_failure_is_classified_and_resolved_by_lookup(
-    moto_url: str, outside: "S3Client", bucket: str, monkeypatch: pytest.MonkeyPatch, fault: Fault
+    moto_url: str, outside: S3Client, bucket: str, monkeypatch: pytest.MonkeyPatch, fault: Fault
 ) -> None:
     """Refused and throttled puts did nothing; after every other the lookup tells, and the undo restores."""
     _old(outside, bucket)
@@ -303,7 +303,7 @@ async def test_put_failure_is_classified_and_resolved_by_lookup(
 
 @pytest.mark.parametrize("world", [_nothing, _old])
 async def test_undo_retry_after_lost_response_succeeds(
-    moto_url: str, outside: "S3Client", bucket: str, monkeypatch: pytest.MonkeyPatch, world: World
+    moto_url: str, outside: S3Client, bucket: str, monkeypatch: pytest.MonkeyPatch, world: World
 ) -> None:
     """The second undo finds what was there before, and that is success."""
     world(outside, bucket)
@@ -321,7 +321,7 @@ async def test_undo_retry_after_lost_response_succeeds(
     assert snapshot(outside, bucket) == before
 
 
-async def test_undo_restores_acl_and_tags_of_public_object(outside: "S3Client", bucket: str) -> None:
+async def test_undo_restores_acl_and_tags_of_public_object(outside: S3Client, bucket: str) -> None:
     """Who may read it is put back too, with its tags; a plain put takes both away."""
     outside.put_object(Bucket=bucket, Key=KEY, Body=b"old", ACL="public-read", Tagging="team=web")
     grants = sorted(outside.get_object_acl(Bucket=bucket, Key=KEY)["Grants"], key=str)
@@ -333,7 +333,7 @@ async def test_undo_restores_acl_and_tags_of_public_object(outside: "S3Client", 
     assert snapshot(outside, bucket) == before
 
 
-async def test_undo_with_legacy_before_image_is_graded_unverified(outside: "S3Client", bucket: str) -> None:
+async def test_undo_with_legacy_before_image_is_graded_unverified(outside: S3Client, bucket: str) -> None:
     """It has no word of who might read the object, and neither does the undo claim to have put that back."""
     _old(outside, bucket)
     ledger: Any = AttemptRunner()
@@ -349,7 +349,7 @@ async def test_undo_with_legacy_before_image_is_graded_unverified(outside: "S3Cl
 
 @pytest.mark.parametrize("operation", ["GetObjectTagging", "GetObjectAcl"])
 async def test_put_is_rejected_when_tags_or_acl_are_unreadable(
-    outside: "S3Client", bucket: str, operation: str
+    outside: S3Client, bucket: str, operation: str
 ) -> None:
     """Tags and rights that these credentials may not read could not be put back; S3 does not even count them then."""
     outside.put_object(Bucket=bucket, Key=KEY, Body=b"old")
@@ -359,7 +359,7 @@ async def test_put_is_rejected_when_tags_or_acl_are_unreadable(
     assert snapshot(outside, bucket) == before
 
 
-async def test_undo_after_previous_version_expired_raises_conflict(outside: "S3Client", bucket: str) -> None:
+async def test_undo_after_previous_version_expired_raises_conflict(outside: S3Client, bucket: str) -> None:
     """A lifecycle rule has deleted it, so that ours is the only one left: it stays, and a person decides."""
     _versions(outside, bucket)
     old = outside.put_object(Bucket=bucket, Key=KEY, Body=b"old")["VersionId"]
@@ -381,7 +381,7 @@ async def test_undo_after_previous_version_expired_raises_conflict(outside: "S3C
     ],
 )
 async def test_previous_version_is_graded_by_its_storage_class(
-    outside: "S3Client", bucket: str, storage_class: str, grade: Grade, *, is_recorded: bool
+    outside: S3Client, bucket: str, storage_class: str, grade: Grade, *, is_recorded: bool
 ) -> None:
     """A lifecycle rule can move the version while it is not current. Earlier releases did not record its class."""
     _versions(outside, bucket)
@@ -395,7 +395,7 @@ async def test_previous_version_is_graded_by_its_storage_class(
     assert outside.head_object(Bucket=bucket, Key=KEY)["VersionId"] == old
 
 
-async def test_object_written_back_in_another_class_is_residue(outside: "S3Client", bucket: str) -> None:
+async def test_object_written_back_in_another_class_is_residue(outside: S3Client, bucket: str) -> None:
     _old(outside, bucket)
     made = await put(bucket)
     with stub_aws_response("GetObject", 200, StorageClass="STANDARD"):
@@ -404,7 +404,7 @@ async def test_object_written_back_in_another_class_is_residue(outside: "S3Clien
     assert "StorageClass" in (undone.detail or "")
 
 
-async def test_retrieved_archive_is_not_overwritten(outside: "S3Client", bucket: str) -> None:
+async def test_retrieved_archive_is_not_overwritten(outside: S3Client, bucket: str) -> None:
     outside.put_object(Bucket=bucket, Key=KEY, Body=b"old", StorageClass="GLACIER")
     outside.restore_object(Bucket=bucket, Key=KEY, RestoreRequest={"Days": 1})
     with pytest.raises(Refused, match="archived in GLACIER"):
@@ -412,7 +412,7 @@ async def test_retrieved_archive_is_not_overwritten(outside: "S3Client", bucket:
     assert outside.get_object(Bucket=bucket, Key=KEY)["Body"].read() == b"old"
 
 
-async def test_undo_after_delete_marker_removal_raises_conflict(outside: "S3Client", bucket: str) -> None:
+async def test_undo_after_delete_marker_removal_raises_conflict(outside: S3Client, bucket: str) -> None:
     """Without it the undo would bring back what somebody had deleted."""
     _versions_and_old(outside, bucket)
     marker = outside.delete_object(Bucket=bucket, Key=KEY)["VersionId"]
@@ -425,7 +425,7 @@ async def test_undo_after_delete_marker_removal_raises_conflict(outside: "S3Clie
 
 @pytest.mark.parametrize("when", ["before", "after"])
 async def test_object_lock_rejects_put_or_makes_undo_conflict(
-    aws: None, outside: "S3Client", bucket_name: str, when: str
+    aws: None, outside: S3Client, bucket_name: str, when: str
 ) -> None:
     """With a retention for all new objects the put is refused; a lock that is set since is a conflict."""
     outside.create_bucket(Bucket=bucket_name, ObjectLockEnabledForBucket=True)
@@ -443,7 +443,7 @@ async def test_object_lock_rejects_put_or_makes_undo_conflict(
         await ledger.run(restore_object, receipt(asked(bucket_name), made, ledger.image))
 
 
-async def test_undo_in_replicated_bucket_reports_residue(outside: "S3Client", bucket: str) -> None:
+async def test_undo_in_replicated_bucket_reports_residue(outside: S3Client, bucket: str) -> None:
     """S3 does not replicate that a version is deleted, so the other bucket keeps it, and the undo says so."""
     _versions_and_old(outside, bucket)
     made = await put(bucket)
@@ -453,7 +453,7 @@ async def test_undo_in_replicated_bucket_reports_residue(outside: "S3Client", bu
 
 
 async def test_undo_without_versioning_support_rewrites_previous_object(
-    outside: "S3Client", bucket: str
+    outside: S3Client, bucket: str
 ) -> None:
     """It does not know the question (501), so it keeps no versions, and the undo writes back what was there."""
     _old(outside, bucket)

@@ -49,7 +49,7 @@ EC2 = Dialect(
 
 
 @pytest.fixture
-def ec2(stack_environment: dict[str, str], monkeypatch: pytest.MonkeyPatch) -> "EC2Client":
+def ec2(stack_environment: dict[str, str], monkeypatch: pytest.MonkeyPatch) -> EC2Client:
     """The provider's own client; the worker's environment points at the same stand-in."""
     for name, value in stack_environment.items():
         if name.startswith(("AWS_", "RESCIND_")):
@@ -59,7 +59,7 @@ def ec2(stack_environment: dict[str, str], monkeypatch: pytest.MonkeyPatch) -> "
 
 
 @pytest.fixture
-def call(ec2: "EC2Client") -> Call[LaunchInstance]:
+def call(ec2: EC2Client) -> Call[LaunchInstance]:
     image = an_image(ec2)
     return make_call(LaunchInstance(name=f"vm-{uuid.uuid4().hex}", image=image))
 
@@ -68,7 +68,7 @@ def receipt(call: Call[LaunchInstance], made: Instance) -> Receipt[LaunchInstanc
     return Receipt(call=call, result=made)
 
 
-def named(ec2: "EC2Client", call: Call[LaunchInstance]) -> dict[str, str]:
+def named(ec2: EC2Client, call: Call[LaunchInstance]) -> dict[str, str]:
     """The states of the machines of the call's name, those that have ended too."""
     found = ec2.describe_instances(Filters=[{"Name": "tag:Name", "Values": [call.request.name]}])
     return {
@@ -91,7 +91,7 @@ async def undone(made: Receipt[LaunchInstance, Instance]) -> Grade:
             await asyncio.sleep(0.2)
 
 
-async def test_launch_look_up_terminate(ec2: "EC2Client", call: Call[LaunchInstance]) -> None:
+async def test_launch_look_up_terminate(ec2: EC2Client, call: Call[LaunchInstance]) -> None:
     """One machine for one key; terminated once, and a late call with the key launches none."""
     assert await run(find_instance, call) == Absent()
     made = await run(launch_instance, call)
@@ -109,7 +109,7 @@ async def test_launch_look_up_terminate(ec2: "EC2Client", call: Call[LaunchInsta
 
 
 async def test_undo_ends_only_after_the_shutdown(
-    ec2: "EC2Client", call: Call[LaunchInstance], stack_environment: dict[str, str]
+    ec2: EC2Client, call: Call[LaunchInstance], stack_environment: dict[str, str]
 ) -> None:
     async with open_step(LAUNCH_INSTANCE, call.request, stack_environment) as step:
         await step.run_with_retries()
@@ -119,7 +119,7 @@ async def test_undo_ends_only_after_the_shutdown(
 
 @pytest.mark.parametrize("change", ["stopped", "renamed", "protected"])
 async def test_undo_after_external_instance_change_raises_conflict(
-    ec2: "EC2Client", call: Call[LaunchInstance], change: str, monkeypatch: pytest.MonkeyPatch
+    ec2: EC2Client, call: Call[LaunchInstance], change: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Conflict, and the machine stays, once EC2 shows what they did."""
     monkeypatch.setenv("RESCIND_AWS_SHOWN_WITHIN", "0")
@@ -138,14 +138,14 @@ async def test_undo_after_external_instance_change_raises_conflict(
     assert disk.get("Ebs", {}).get("DeleteOnTermination") is False  # as it was launched
 
 
-def disks_of(ec2: "EC2Client", made: Instance) -> set[str]:
+def disks_of(ec2: EC2Client, made: Instance) -> set[str]:
     """The disks of the launch that still are there."""
     there = {each.get("VolumeId", "") for each in ec2.describe_volumes()["Volumes"]}
     return there & set(made.disks or ())
 
 
 async def test_undo_deletes_image_volumes_and_keeps_volume_attached_later(
-    ec2: "EC2Client", call: Call[LaunchInstance]
+    ec2: EC2Client, call: Call[LaunchInstance]
 ) -> None:
     """The undo deletes them too, and leaves the one that somebody has attached since."""
     made = await run(launch_instance, call)
@@ -160,7 +160,7 @@ async def test_undo_deletes_image_volumes_and_keeps_volume_attached_later(
 
 
 async def test_undo_keeps_a_later_volume_that_would_be_deleted(
-    ec2: "EC2Client", call: Call[LaunchInstance]
+    ec2: EC2Client, call: Call[LaunchInstance]
 ) -> None:
     made = await run(launch_instance, call)
     listed: Any = ec2.describe_instances(InstanceIds=[made.instance])["Reservations"]
@@ -176,7 +176,7 @@ async def test_undo_keeps_a_later_volume_that_would_be_deleted(
 
 
 async def test_undo_names_a_launch_volume_that_was_detached(
-    ec2: "EC2Client", call: Call[LaunchInstance]
+    ec2: EC2Client, call: Call[LaunchInstance]
 ) -> None:
     made = await run(launch_instance, call)
     with_detached = made.model_copy(update={"disks": [*(made.disks or ()), "vol-detached"]})
@@ -186,7 +186,7 @@ async def test_undo_names_a_launch_volume_that_was_detached(
 
 
 @pytest.mark.parametrize("why", ["not allowed", "an earlier version"])
-async def test_disks_that_stay(ec2: "EC2Client", call: Call[LaunchInstance], why: str) -> None:
+async def test_disks_that_stay(ec2: EC2Client, call: Call[LaunchInstance], why: str) -> None:
     """Where they may not be deleted, or are not known to be the step's own, the undo names them: they cost money."""
     made = await run(launch_instance, call)
     known = made if why == "not allowed" else made.model_copy(update={"disks": None})
@@ -199,7 +199,7 @@ async def test_disks_that_stay(ec2: "EC2Client", call: Call[LaunchInstance], why
 
 @pytest.mark.parametrize("fault", [Fault.ERROR_AFTER, Fault.DROP_AFTER])
 async def test_launch_with_lost_response_is_found_and_not_duplicated(
-    ec2: "EC2Client", call: Call[LaunchInstance], fault: Fault, monkeypatch: pytest.MonkeyPatch
+    ec2: EC2Client, call: Call[LaunchInstance], fault: Fault, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It is unknown; the lookup finds the machine, and another attempt launches no other one."""
     async with HttpFaults(ec2.meta.endpoint_url, EC2) as proxy:
@@ -214,7 +214,7 @@ async def test_launch_with_lost_response_is_found_and_not_duplicated(
 
 
 async def test_undo_retry_after_lost_response_succeeds(
-    ec2: "EC2Client", call: Call[LaunchInstance], monkeypatch: pytest.MonkeyPatch
+    ec2: EC2Client, call: Call[LaunchInstance], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The next try finds it gone, which is no conflict."""
     monkeypatch.setenv("RESCIND_AWS_SHOWN_WITHIN", "0")
@@ -230,7 +230,7 @@ async def test_undo_retry_after_lost_response_succeeds(
             await run(terminate_instance, receipt(call, made))
 
 
-async def test_ec2_still_shows_it(ec2: "EC2Client", call: Call[LaunchInstance]) -> None:
+async def test_ec2_still_shows_it(ec2: EC2Client, call: Call[LaunchInstance]) -> None:
     """It has ended and is shown as before: EC2 is asked again, and nobody has to see to it."""
     made = await run(launch_instance, call)
     with (
@@ -241,9 +241,7 @@ async def test_ec2_still_shows_it(ec2: "EC2Client", call: Call[LaunchInstance]) 
 
 
 @pytest.mark.parametrize("minutes", [1, 6, None])
-async def test_ec2_does_not_show_it(
-    ec2: "EC2Client", call: Call[LaunchInstance], minutes: int | None
-) -> None:
+async def test_ec2_does_not_show_it(ec2: EC2Client, call: Call[LaunchInstance], minutes: int | None) -> None:
     """Launched just now it may run all the same, so it is asked again; later it is gone."""
     launched_at = datetime.now(UTC) - timedelta(minutes=minutes) if minutes else None
     made = Instance(instance="i-00000000000000000", address=None, launched_at=launched_at)
@@ -256,7 +254,7 @@ async def test_ec2_does_not_show_it(
 
 
 async def test_launch_with_missing_image_is_classified_as_rejected(
-    ec2: "EC2Client", call: Call[LaunchInstance]
+    ec2: EC2Client, call: Call[LaunchInstance]
 ) -> None:
     """EC2 refuses it, and no retry will help."""
     wrong = make_call(call.request.model_copy(update={"image": "ami-00000000"}))

@@ -15,7 +15,7 @@ from typing import Any, Self
 from tests.support.faults import Fault, Seen
 
 _DRAFT = re.compile(r"\.rescind-(?P<key>.+)-[0-9a-f]{32}")
-_listening: list["FileFaults"] = []
+_listening: list[FileFaults] = []
 
 
 class FileFaults:

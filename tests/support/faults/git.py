@@ -64,7 +64,7 @@ class GitFaults(Script):
                 return
             if service in {"upload-pack", "receive-pack"}:
                 await self._pack(service, reader, writer)
-        except (OSError, asyncio.IncompleteReadError, ValueError):
+        except OSError, asyncio.IncompleteReadError, ValueError:
             pass  # the client went, or spoke no git: there is nobody to answer
         finally:
             writer.transport.abort()

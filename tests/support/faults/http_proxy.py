@@ -54,7 +54,7 @@ class HttpFaults(Script):
                 body = await body_of(caller)
                 if not await self._exchange(caller, request, body) or not caller.next_cycle():
                     break
-        except (OSError, h11.ProtocolError):
+        except OSError, h11.ProtocolError:
             pass  # the client went, or spoke no HTTP: either way there is nobody to answer
         finally:
             caller.cut()

@@ -56,7 +56,7 @@ class PostgresConnection:
         try:
             while True:
                 self._sent.put_nowait(await message(self._client))
-        except (OSError, asyncio.IncompleteReadError):
+        except OSError, asyncio.IncompleteReadError:
             self._gone.set()
             self._sent.put_nowait(None)
 
@@ -126,7 +126,7 @@ class PostgresConnection:
                     self._pass_on(kept)
                 elif got.kind == b"Z":
                     await self._decide(kept)
-        except (OSError, asyncio.IncompleteReadError):
+        except OSError, asyncio.IncompleteReadError:
             self._pass_on(kept)
 
     async def _decide(self, answer: list[Message]) -> None:

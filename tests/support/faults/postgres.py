@@ -53,7 +53,7 @@ class PostgresFaults(Script):
                 await PostgresConnection(self, self._operations, self._control, client, server).run()
             finally:
                 server[1].close()
-        except (OSError, asyncio.IncompleteReadError):
+        except OSError, asyncio.IncompleteReadError:
             pass  # the client went before it had said anything, or the server is not there
         finally:
             writer.close()

@@ -122,7 +122,7 @@ class Process:
     def _signal_group(self, number: signal.Signals) -> None:
         try:
             os.killpg(self.pid, number)
-        except (ProcessLookupError, PermissionError):
+        except ProcessLookupError, PermissionError:
             return  # the last one of the group has gone; macOS says EPERM where only a zombie is left
 
     def _next(self, pattern: str) -> re.Match[str] | None:

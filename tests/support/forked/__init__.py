@@ -17,9 +17,7 @@ from collections.abc import Generator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import IO
-
-from typing_extensions import override
+from typing import IO, override
 
 from rescind._core._timings import TIMINGS
 from tests.support.logs import open_log
@@ -176,7 +174,7 @@ class _ForkedProcess(_LoggedProcess):
             self._status_socket.settimeout(timeout)
             try:
                 self.returncode = int(self._status_socket.recv(20))
-            except (TimeoutError, BlockingIOError):
+            except TimeoutError, BlockingIOError:
                 raise subprocess.TimeoutExpired(self.args, timeout or 0) from None
             self._status_socket.close()
         return self.returncode

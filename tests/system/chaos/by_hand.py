@@ -124,7 +124,7 @@ class OrderByHand:
                 is_past_pivot |= has_pivot and call is charge
             if ending == "fail":
                 raise ApplicationError("the order fails after its last step")
-        except (ActivityError, ApplicationError):
+        except ActivityError, ApplicationError:
             for call, args in [(alert_operator, [order])] if is_past_pivot else reversed(undos):
                 await workflow.execute_activity(call, args=args, **_OPTIONS)
             raise

@@ -74,7 +74,7 @@ class Schedule:
     orders: list[Order]
     disruptions: list[Disruption]
 
-    def without_shared_customers(self) -> "Schedule":
+    def without_shared_customers(self) -> Schedule:
         """Return the same schedule for a saga that has no locks."""
         orders = [replace(order, customer=f"customer-{n}") for n, order in enumerate(self.orders)]
         return replace(self, orders=orders)

@@ -21,12 +21,12 @@ class Story:
     def __init__(self) -> None:
         self._turn = Turn()
 
-    def ask(self, *calls: Call, told: Sequence[str] = (), goal: str = "agent") -> "Story":
+    def ask(self, *calls: Call, told: Sequence[str] = (), goal: str = "agent") -> Story:
         parent = None if goal == "agent" else self._turn.responses[0]
         self._turn.responses.append(Response(goal, [*calls], parent=parent, outputs=[*told]))
         return self
 
-    def write(self, call: Call) -> "Story":
+    def write(self, call: Call) -> Story:
         reference = judge.get_reference(SAGA, f"{call.function}#1")
         entry, reverses = ("credit", call.item) if call == REFUND else (call.item, None)
         entry = None if call.fault == "declined" else entry
@@ -35,17 +35,17 @@ class Story:
         )
         return self
 
-    def run(self, *calls: Call, goal: str = "agent") -> "Story":
+    def run(self, *calls: Call, goal: str = "agent") -> Story:
         self.ask(*calls, goal=goal)
         for call in calls:
             self.write(call)
         return self
 
-    def compensate(self) -> "Story":
+    def compensate(self) -> Story:
         self._turn.writes.append(Write("refund", "fee", "undo", "reversal", "fee", is_compensation=True))
         return self
 
-    def finish(self, ending: Ending, goal: str = "colleague") -> "Story":
+    def finish(self, ending: Ending, goal: str = "colleague") -> Story:
         self._turn.responses.append(Response(goal, [], ending))
         return self
 

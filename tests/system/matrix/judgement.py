@@ -7,17 +7,15 @@ import tempfile
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from embedded import Stack, environment
 from tests.support.forked import ROOT
 from tests.system.matrix.engine import an_engine
 
-VerdictT = TypeVar("VerdictT")
-
 
 @dataclass(frozen=True)
-class Judgement(Generic[VerdictT]):
+class Judgement[VerdictT]:
     """A verdict for each cell, and the changes to external state that belong to no cell."""
 
     verdicts: list[VerdictT]
@@ -47,7 +45,7 @@ class Judgement(Generic[VerdictT]):
         )
 
 
-def write_report(
+def write_report[VerdictT](
     file_name: str,
     list_cells: Callable[..., Sequence[Any]],
     run: Callable[..., Coroutine[Any, Any, Judgement[VerdictT]]],

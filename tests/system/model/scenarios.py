@@ -237,7 +237,7 @@ class Group(BaseModel):
     """
 
     kind: Grouping
-    members: list["Step | Group"]
+    members: list[Step | Group]
     fallback: list[Step] = []
     queue: str | None = None
     continues_as_new: bool = False
@@ -349,7 +349,7 @@ class Program(BaseModel):
     sagas: list[SagaProgram]
     catches_failures: bool = True
     outcomes: dict[str, Outcome] = {}
-    retry: "Program | None" = None
+    retry: Program | None = None
 
 
 class Scenario(BaseModel):

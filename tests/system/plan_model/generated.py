@@ -1,7 +1,7 @@
 """A plan as it is drawn: its steps with the troubles that their calls meet, and a name that it gets when it runs."""
 
 from collections.abc import Callable, Iterator
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 from hypothesis import HealthCheck, Phase, given, seed, settings
 from hypothesis import strategies as st
@@ -11,8 +11,6 @@ from tests.system.plan_model.tool_specs import KINDS, FaultLocation, ToolSpec
 
 NAME = "PLAN"
 """Stands for the plan's name, with which every try's token begins."""
-
-T = TypeVar("T")
 
 
 class _Part(BaseModel):
@@ -92,7 +90,7 @@ class GeneratedPlan(_Part):
         for step in self.steps:
             yield from step.tries
 
-    def named(self, name: str, constants: dict[str, str]) -> "GeneratedPlan":
+    def named(self, name: str, constants: dict[str, str]) -> GeneratedPlan:
         """The same with its name, and other constants, in place of what stands for them."""
         text = self.model_dump_json()
         for old, new in {NAME: name, **constants}.items():
@@ -129,8 +127,8 @@ def _written(step: Step) -> dict[str, Any]:
     return whole | ({"timeout": step.timeout} if step.timeout else {})
 
 
-def for_each_example(
-    strategy: "st.SearchStrategy[T]", number: int, chosen: int, take: Callable[[T], None]
+def for_each_example[T](
+    strategy: st.SearchStrategy[T], number: int, chosen: int, take: Callable[[T], None]
 ) -> None:
     """Call this for so many drawn ones, which are the same for the same seed."""
 

@@ -53,7 +53,7 @@ def _step(draw: st.DrawFn, number: int, before: list[Step]) -> Step:
     )
 
 
-def _rarely(otherwise: int) -> "st.SearchStrategy[bool]":
+def _rarely(otherwise: int) -> st.SearchStrategy[bool]:
     """True once for so many times that it is False; drawn from a list, since numbers have favourites."""
     return st.sampled_from([False] * otherwise + [True])
 

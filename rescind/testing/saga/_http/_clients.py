@@ -4,8 +4,6 @@ Every wrapped name is public. Stripe's SDK sends through requests, httpx or aioh
 through urllib3. No client is imported here: one that the application has not imported sends nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import http.client

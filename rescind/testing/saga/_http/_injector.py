@@ -1,7 +1,5 @@
 """Counts the HTTP requests of one run's steps, and fails the planned one."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 import threading

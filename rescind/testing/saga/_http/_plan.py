@@ -1,7 +1,5 @@
 """Chooses the requests to fail, from those that the other runs have sent, and makes a run for each."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

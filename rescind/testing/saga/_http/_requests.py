@@ -1,7 +1,5 @@
 """An HTTP request and the ways in which it can fail, independent of any client."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -8,8 +8,6 @@ answered a request by itself, as a fake does, except for the hosts whose request
 a transport sends, such as a fake's webhook, are not the step's.
 """
 
-from __future__ import annotations
-
 import functools
 import sys
 import threading

@@ -18,8 +18,6 @@ One run fails although it ends with an alert: a compensation has returned after 
 confirmed the undo. Such a compensation is not retried, so every brief outage would need an operator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 

@@ -93,7 +93,7 @@ class Scenario:
 
     workflow: type
     drive: Callable[[Client, Handle], Awaitable[Handle]] = wait_for_end
-    run: "Callable[[Stage], Awaitable[Handle]] | None" = None
+    run: Callable[[Stage], Awaitable[Handle]] | None = None
     is_mixed: bool = False
     start: Mapping[str, Any] = field(default_factory=dict)
     plugin: Mapping[str, Any] = field(default_factory=dict)

@@ -8,13 +8,10 @@ from tests.support.forked import kill_on_exit, read_until, start
 from tests.support.npm import install_cached
 
 SOURCES = sorted(path for path in (Path(__file__).parent / "typescript").iterdir() if path.is_file())
-COMPILE = (
-    "node node_modules/typescript/bin/tsc worker.ts --noCheck --noResolve --target es2022 --module commonjs"
-)
 
 
 def build_worker() -> Path:
-    return install_cached("typescript-worker", SOURCES, COMPILE.split()) / "worker.js"
+    return install_cached("typescript-worker", SOURCES) / "worker.ts"
 
 
 @contextmanager

@@ -104,7 +104,7 @@ class Forward:
             return "killed"
         try:
             await self.ledger.remember(at, answer.attempt, step.world.value)
-        except (EffectFenced, TakenOver):
+        except EffectFenced, TakenOver:
             await self.ledger.finish(at, answer.attempt, AttemptOutcome.NOTHING)
             return "taken"
         if self.rng.random() < 0.3:
@@ -185,5 +185,5 @@ async def swallow(work: Awaitable[object]) -> None:
     # What somebody who has lost the saga gets is no finding; anything else is.
     try:
         await work
-    except (TakenOver, IllegalTransition):
+    except TakenOver, IllegalTransition:
         return

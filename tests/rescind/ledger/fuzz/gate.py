@@ -68,7 +68,7 @@ class FuzzedGate:
     lasts: float = field(init=False)
     world: World = field(init=False)
     at: EffectAddress = field(init=False)
-    words: "count[int]" = field(default_factory=count)
+    words: count[int] = field(default_factory=count)
 
     def __post_init__(self) -> None:
         self.people, self.lasts = self.rng.choice((1, 1, 2)), self.rng.choice(LASTS)
@@ -160,7 +160,7 @@ class FuzzedGate:
             return False
         try:
             await self.ledger.remember(self.at, answer.attempt, None)  # as the last look before the call does
-        except (EffectFenced, TakenOver, IllegalTransition):
+        except EffectFenced, TakenOver, IllegalTransition:
             return False
         if end in ("nothing", "refused") or time.monotonic() - sent > TTL / 2:
             outcome = AttemptOutcome.REFUSED if end == "refused" else AttemptOutcome.NOTHING

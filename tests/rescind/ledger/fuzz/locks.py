@@ -26,7 +26,7 @@ class Write:
     resource: str
     provisional: bool = True
 
-    def overlaps(self, other: "Write") -> bool:
+    def overlaps(self, other: Write) -> bool:
         shorter, longer = sorted((f"{self.resource}/", f"{other.resource}/"), key=len)
         return self.saga != other.saga and longer.startswith(shorter)
 

@@ -49,7 +49,7 @@ class Rows:
     effect: dict[str, Any] | None = None
     tables: list[str] = field(default_factory=list, repr=False)
     status: str = "running"
-    answers: dict[str, tuple[dict[str, Any], "Rows"]] = field(default_factory=dict, repr=False)
+    answers: dict[str, tuple[dict[str, Any], Rows]] = field(default_factory=dict, repr=False)
 
     def __post_init__(self) -> None:
         self.saga_state = self.saga["state"] if self.saga else "open"

@@ -64,10 +64,10 @@ class World(NamedTuple):
     def epoch(self) -> int:
         return int(self.claimant is not None)
 
-    def with_attempt(self, number: int, **changes: Any) -> "World":
+    def with_attempt(self, number: int, **changes: Any) -> World:
         return self._replace(attempts=_replace_item(self.attempts, number, changes))
 
-    def with_undo(self, number: int, **changes: Any) -> "World":
+    def with_undo(self, number: int, **changes: Any) -> World:
         return self._replace(undos=_replace_item(self.undos, number, changes))
 
 

@@ -87,7 +87,7 @@ class PlaceOrder:
             )
             undos.append((cancel_courier, booking))
             await workflow.execute_activity(confirm, order, start_to_close_timeout=SOON, retry_policy=TRIES)
-        except (FailureError, asyncio.CancelledError):
+        except FailureError, asyncio.CancelledError:
             for undo, argument in reversed(undos):
                 await workflow.execute_activity(undo, argument, start_to_close_timeout=SOON)
             raise

@@ -43,7 +43,7 @@ class PlaceOrder:
             await do(charge, order)
             undos.append((cancel_courier, await do(book_courier, order)))
             await do(confirm, order)
-        except (FailureError, asyncio.CancelledError):
+        except FailureError, asyncio.CancelledError:
             await asyncio.shield(asyncio.create_task(self.undo(undos)))
             raise
 

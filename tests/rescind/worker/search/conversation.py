@@ -22,9 +22,9 @@ class Node:
 
     operations: dict[int, tuple[Any, Snapshot]] = field(default_factory=dict)
     question: Question | None = None
-    children: dict[Any, "Node"] = field(default_factory=dict)
+    children: dict[Any, Node] = field(default_factory=dict)
 
-    def follow(self, answer: Any) -> "Node":
+    def follow(self, answer: Any) -> Node:
         if answer not in self.children:
             self.children[answer] = Node()
         return self.children[answer]

@@ -77,7 +77,7 @@ class Subscription:
                 await workflow.execute_activity(charge_card, bill, **OPTIONS)
                 await workflow.execute_activity(grant_access, bill, **OPTIONS)
                 await saga.commit()
-        except (ActivityError, UndoIncomplete):
+        except ActivityError, UndoIncomplete:
             workflow.logger.warning("%s has failed", bill)
         except SagaRefused:
             if not has_keys:

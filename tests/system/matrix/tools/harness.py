@@ -187,7 +187,7 @@ class Bench:
                 running.plan = side, over
             running.planned.add(side)
 
-    async def _end(self, running: "Running") -> None:
+    async def _end(self, running: Running) -> None:
         """The plan of the side that was on is gone; whether it was met is kept."""
         if running.plan is None:
             return
