@@ -85,8 +85,8 @@ def agent_command(
             bool,
             typer.Option(
                 "--steps",
-                description="Skip planning: the model calls tools one at a time, sees each result and can roll back to a "
-                "savepoint. Use this when the next step depends on the previous result.",
+                description="Skip planning: the model calls tools one at a time, sees each result and can roll back "
+                "to a savepoint. Use this when the next step depends on the previous result.",
             ),
         ] = False,
         yes: Annotated[
@@ -106,7 +106,8 @@ def agent_command(
             typer.Option(
                 ge=0,
                 le=10,
-                description="Maximum replans after a failed step, which send step results to the model. 0 rolls back instead.",
+                description="Maximum replans after a failed step, which send step results to the model. "
+                "0 rolls back instead.",
             ),
         ] = 0,
         patience: Annotated[

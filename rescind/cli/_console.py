@@ -33,7 +33,8 @@ def add_console_command(
             bool,
             typer.Option(
                 "--published-on-loopback",
-                description="Allow any --host without a login or token, in a container that is published only on loopback.",
+                description="Allow any --host without a login or token, in a container that is published only "
+                "on loopback.",
             ),
         ] = False,
     ) -> None:
