@@ -41,7 +41,6 @@ def check_with_orders(client, name, orders):
         ("undo_ignores_outage", SILENT, ["could not connect"], "propagate"),
         ("lookup_ignores_status", SILENT, ["the lookup's GET / got a 503"], "propagate"),
         in_ci("client_retries", DIFFERENT, ["timed out", "lost its connection"], "client's own retries"),
-        in_ci("catch_all", SILENT, ["got a 504"], "proves_status"),
     ],
 )
 async def test_mistake_fails_only_the_runs_that_show_it(check, name, verdict, requests, fix):
@@ -95,6 +94,7 @@ async def test_undo_after_a_lost_response_shows_a_wrong_result(check):
         (["optional_write_without_keys"], None),
         (["token?", "ship"], "8 passed, 1 left out; no HTTP request was seen in: http_ship"),
         in_ci(["undo_is_not_repeated", "confirm"], None),
+        in_ci(["catch_all"], "3 passed"),
     ],
     ids=[
         "the manual's SDK",
@@ -102,6 +102,7 @@ async def test_undo_after_a_lost_response_shows_a_wrong_result(check):
         "optional write after a lost response",
         "optional step",
         "half an undo alerts",
+        "a listed class is no decline with a 504",
     ],
 )
 async def test_correct_step_passes_and_adds_no_point(check, names, counts):

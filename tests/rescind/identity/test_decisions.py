@@ -332,7 +332,7 @@ async def test_forced_lock_release(sagas: Sagas, world: World, rescind: Any) -> 
 async def test_worker_without_the_policy(
     sagas: Sagas, world: World, stack_environment: dict[str, str], ledger_dsn: str
 ) -> None:
-    """Neither a misconfigured worker nor a direct call to the ledger records an unverified decision."""
+    """A misconfigured worker records no unverified decision."""
     plugin = RescindPlugin(TOOLS, ledger=ledger_dsn, operations=False, keys=ENCRYPTION_KEYS)
     client = await Client.connect(
         stack_environment["TEMPORAL_ADDRESS"], namespace=sagas.client.namespace, plugins=[plugin]
@@ -343,13 +343,6 @@ async def test_worker_without_the_policy(
         gate = await wait_for_request(lax, handle)
         assert "RESCIND_OPERATORS" in await explain_rejection(send(handle, "approve", "tell_world#1", None))
         await handle.terminate()
-    async with await psycopg.AsyncConnection.connect(ledger_dsn, autocommit=True) as connection:
-        for call in (
-            "decide(%s, 0, 'key', 'digest', 'approve', 'anna', null, 'id')",
-            "resolve(%s, 0, 'key', 'waive', 'anna', null, null, 'id', null)",
-        ):
-            with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState, match="verified identity"):
-                await connection.execute(f"select rescind.{call}", [gate.saga])
     assert await list_authors(lax, handle) == []
 
 

@@ -15,7 +15,7 @@ from tests.rescind.ledger.steps import applied
 
 pytestmark = pytest.mark.ci
 
-PROBES = {"worker": "version()", "reader": "history", "admin": "saga"}
+PROBES = {"worker": "serves()", "reader": "history", "admin": "saga"}
 TABLES = ("saga", "effect", "journal", "gate", "installed")
 FORBIDDEN = (
     *(f"select * from rescind.{table}" for table in (*TABLES, "sagas", "effects", "history")),
@@ -33,9 +33,9 @@ FORBIDDEN = (
     "create schema mine",
     "create role mine",
     "create function rescind.mine() returns int language sql as 'select 1'",
-    "create or replace function rescind.version() returns jsonb language sql as $$ select '{}'::jsonb $$",
-    "alter function rescind.version() security invoker",
-    "drop function rescind.version()",
+    "create or replace function rescind.serves() returns jsonb language sql as $$ select '{}'::jsonb $$",
+    "alter function rescind.serves() security invoker",
+    "drop function rescind.serves()",
     "drop schema rescind cascade",
     "grant rescind_owner to current_user",
     "grant select on rescind.saga to public",

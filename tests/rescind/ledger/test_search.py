@@ -164,22 +164,22 @@ async def test_saga_that_waits_before_its_first_step_is_found(
         assert "planted" not in str(admin.execute("table rescind.journal").fetchall()).lower()
 
 
-async def test_upgrade_indexes_earlier_sagas_and_purge_removes_them(own_dsn: str, empty: Ledger) -> None:
+async def test_upgrade_indexes_earlier_sagas_and_purge_removes_them(server: Server) -> None:
+    dsn = server.create_database("search_upgrade")
+    install(dsn)
     origin = {"workflow_id": "Old-1", "workflow_type": "Old", "task_queue": "shop"}
-    await record_saga(empty, "Old-1", "done", labels=None, origin=origin)
-    await record_saga(empty, "Parent-2", "undone", labels=None, origin=origin)  # the steps of a child
-    with psycopg.connect(own_dsn) as admin:
+    async with Ledger(dsn) as stopped:  # the installer refuses beside a worker of so old a ledger
+        await record_saga(stopped, "Old-1", "done", labels=None, origin=origin)
+        await record_saga(stopped, "Parent-2", "undone", labels=None, origin=origin)  # the steps of a child
+    with psycopg.connect(dsn) as admin:
         admin.execute("delete from rescind.saga_index; update rescind.installed set version = 5")
-    install(own_dsn)
-    assert await find_names(empty, tool="pay") == ["Parent-2", "Old-1"]
-    assert (
-        await find_names(empty, workflow_type="Old")
-        == await find_names(empty, reference="Old-1")
-        == ["Old-1"]
-    )
-    async with Ledger(own_dsn) as owner:
-        assert (await owner.purge(older_than=timedelta(0))).purged == 2
-    assert await find_names(empty, tool="pay") == []
+    install(dsn)
+    async with Ledger(dsn) as ledger:
+        assert await find_names(ledger, tool="pay") == ["Parent-2", "Old-1"]
+        assert await find_names(ledger, workflow_type="Old") == ["Old-1"]
+        assert await find_names(ledger, reference="Old-1") == ["Old-1"]
+        assert (await ledger.purge(older_than=timedelta(0))).purged == 2
+        assert await find_names(ledger, tool="pay") == []
 
 
 @pytest.mark.release

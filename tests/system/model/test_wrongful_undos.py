@@ -131,7 +131,10 @@ def test_small_scenario_has_no_unwanted_or_silent_undo(name: str, played: dict[s
     """The oracle accepts the run, and the provider ends in the stated condition."""
     case, driver = CASES[name], played[name]
     assert driver.judge() == [], driver.describe()
-    notices = sum(map(len, driver.provider.notices.values())) + len(driver.provider.unrepeated)
+    # All cases share one workflow type, so any of them can be the first to roll back past an undeclared call.
+    alerts = [alert for of_saga in driver.provider.notices.values() for alert in of_saga.values()]
+    own = [alert for alert in alerts if not alert.group_key.startswith("undeclared-call/")]
+    notices = len(own) + len(driver.provider.unrepeated)
     found = len(driver.provider.effects), len(driver.provider.live_effects), notices
     assert found == (1, case.live, case.notices), driver.describe()
     assert not case.event or (driver.disruptions + driver.operator.accepted)[case.event], driver.describe()
