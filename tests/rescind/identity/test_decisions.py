@@ -340,7 +340,7 @@ async def test_worker_without_the_policy(
     lax = Sagas(client, sagas.ledger, f"lax-{sagas.task_queue}")
     async with Worker(client, task_queue=lax.task_queue, workflows=[RunScript]):
         handle = await start(lax, world, "tell_world")
-        gate = await wait_for_request(lax, handle)
+        await wait_for_request(lax, handle)
         assert "RESCIND_OPERATORS" in await explain_rejection(send(handle, "approve", "tell_world#1", None))
         await handle.terminate()
     assert await list_authors(lax, handle) == []
