@@ -43,5 +43,5 @@ def get_reply(error: BaseException | None) -> str:
 
 def agent_config_error(reason: str, remedy: str) -> ApplicationError:
     """Return the error for a misconfigured agent."""
-    message = f"{reason}. No step was started. {remedy}"
+    message = f"{reason}. The agent has started no step. {remedy}"
     return ApplicationError(message, type=AGENT_REFUSED, non_retryable=True)

@@ -2,7 +2,8 @@
 
 No rollback undoes what such a tool writes by itself. An agent that has one is therefore refused before its first model
 request, unless the saga lists the tool as a read. It is never refused later, because an order would then fail on the
-day that its model first picks the tool. So a sub-agent's tools are not checked.
+day that its model first picks the tool. So a sub-agent's tools are not checked, nor are those of an agent that starts
+after a step, which the refusal would undo. A rollback past such a tool alerts instead.
 
 A function that runs in the workflow and awaits something may write through declared steps alone. It is accepted at the
 start, and each of its calls is judged when it ends: it is listed as a call without an undo unless it has made a step or
@@ -42,7 +43,8 @@ def require_declared_tools(undeclared: Iterable[str], saga: Saga | None = None) 
     if saga is None:
         return
     context = get_saga_context(saga)
-    is_accepted = context.allows_undeclared or context.committed or context.closed
+    may_have_effects = context.parent is not None or context.count_steps().standing > 0
+    is_accepted = context.allows_undeclared or context.committed or context.closed or may_have_effects
     names = [] if is_accepted else sorted({*undeclared} - context.read_only_calls)
     if record_refusal("tools", is_refused=bool(names)):
         raise agent_config_error(

@@ -81,7 +81,7 @@ async def test_unknown_tool_is_rejected_before_model_request(model: Scripted, sa
     failure = await sagas.failure(await sagas.start(RunAgent.run, order(tools=["toy.fly"])))
     assert isinstance(failure, ApplicationError)
     assert (failure.type, model.asked) == ("AgentRefused", [])
-    assert "this worker has no tool toy.fly. No step was started" in failure.message
+    assert "this worker has no tool toy.fly. The agent has started no step" in failure.message
 
 
 async def test_malformed_or_rejected_finish_does_not_commit_and_agent_continues(

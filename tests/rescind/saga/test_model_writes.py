@@ -195,6 +195,19 @@ async def test_undeclared_tool_is_refused_unless_the_saga_accepts_it(run: Any) -
     assert await run(program) == [False, True, True]
 
 
+async def test_agent_that_starts_after_a_step_is_not_refused(run, world) -> None:
+    """The refusal would undo the step, perhaps only for the few orders that reach this agent."""
+
+    async def program() -> None:
+        async with Saga() as saga:
+            await saga.step(toy.MAKE_THING, toy.MakeThing(world=world.name, name="paid"))
+            require_declared_tools(["review"])
+            await saga.commit()
+
+    await run(program)
+    assert "paid" in world.things
+
+
 def test_only_a_function_that_awaits_something_can_make_steps() -> None:
     def wire() -> None: ...
 
