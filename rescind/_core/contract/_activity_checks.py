@@ -27,6 +27,7 @@ from rescind._core.contract._models import (
     Result,
     Unknown,
 )
+from rescind._core.contract._sensitive import resolve_model
 from rescind._core.contract._serialization import find_round_trip_problems
 from rescind._temporal_compat import get_activity_definition
 
@@ -250,6 +251,7 @@ def _contains_secret_type(annotation: Any, seen: set[Any]) -> bool:
     if not issubclass(annotation, BaseModel):
         return _is_secret_type(annotation)
     seen.add(annotation)
+    resolve_model(annotation)
     return any(_contains_secret_type(field.annotation, seen) for field in annotation.model_fields.values())
 
 

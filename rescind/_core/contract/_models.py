@@ -6,7 +6,17 @@ from collections.abc import Callable, Generator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import TYPE_CHECKING, Annotated, Any, Literal, TypeAlias, TypeVar
+from typing import (
+    TYPE_CHECKING,
+    Annotated,
+    Any,
+    Literal,
+    TypeAlias,
+    TypeAliasType,
+    TypeVar,
+    get_args,
+    get_origin,
+)
 
 from pydantic import (
     BaseModel,
@@ -241,10 +251,21 @@ def find_response_only_names(model: type[BaseModel]) -> set[str]:
     return {
         alias
         for name, field in model.model_fields.items()
-        if ResponseOnlyMark in field.metadata
+        if ResponseOnlyMark in (*field.metadata, *_list_alias_marks(field.annotation))
         for alias in (name, field.serialization_alias)
         if alias
     }
+
+
+def _list_alias_marks(hint: object) -> tuple[object, ...]:
+    """Return the `Annotated` marks behind a `type` statement, which Pydantic leaves out of a field's metadata."""
+    alias = get_origin(hint) or hint
+    if isinstance(alias, TypeAliasType):
+        return _list_alias_marks(alias.__value__)
+    if alias is Annotated:
+        inner, *marks = get_args(hint)
+        return (*marks, *_list_alias_marks(inner))
+    return ()
 
 
 @dataclass(frozen=True)

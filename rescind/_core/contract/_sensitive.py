@@ -6,6 +6,7 @@ import inspect
 import json
 import re
 import typing
+from annotationlib import Format, get_annotations
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
@@ -119,10 +120,24 @@ def _list_aliases(name: str, field: FieldInfo | None) -> tuple[str, ...]:
     return name, *(alias for alias in aliases if alias is not None and isinstance(alias, str))
 
 
-@functools.lru_cache(maxsize=1024)  # on the public function, it would hide the signature from type checkers
+class _UnresolvedModel(Exception):
+    """Carries the names that were found in types that still refer to an undefined class, past the cache."""
+
+
 def _collect_names(types: tuple[Any, ...], outer_names: tuple[str, ...] = ()) -> tuple[str, ...]:
+    try:
+        return _collect_resolved_names(types, outer_names)
+    except _UnresolvedModel as unresolved:
+        return unresolved.args
+
+
+@functools.lru_cache(maxsize=1024)
+def _collect_resolved_names(types: tuple[Any, ...], outer_names: tuple[str, ...]) -> tuple[str, ...]:
     seen: set[object] = set()
-    return tuple(sorted({name for hint in types for name in _iter_names(hint, outer_names, seen)}))
+    names = tuple(sorted({name for hint in types for name in _iter_names(hint, outer_names, seen)}))
+    if _UnresolvedModel in seen:
+        raise _UnresolvedModel(*names)
+    return names
 
 
 def _iter_names(hint: Any, field_names: tuple[str, ...], seen: set[object]) -> Iterator[str]:
@@ -134,6 +149,8 @@ def _iter_names(hint: Any, field_names: tuple[str, ...], seen: set[object]) -> I
         yield from _iter_names(argument, field_names, seen)
     origin: Any = typing.get_origin(hint) or hint
     if inspect.isclass(origin):
+        if issubclass(origin, BaseModel) and not resolve_model(origin):
+            seen.add(_UnresolvedModel)
         members = _iter_fields(origin, field_names)
     else:  # a type alias, a NewType, or `DeclaredAs`
         wrapped = [
@@ -161,13 +178,22 @@ def _iter_fields(cls: type[Any], outer_names: tuple[str, ...]) -> Iterator[tuple
         yield from (((name,), hint) for name, hint in read_type_hints(cls).items())
 
 
+def resolve_model(model: type[BaseModel]) -> bool:
+    """Let a model's fields name the classes that were defined after it. Return False if one is still undefined.
+
+    Pydantic does this only when it first validates the model on its own. Until then, such a field has no type.
+    """
+    is_pending = model is not BaseModel and not model.__pydantic_complete__
+    return not is_pending or bool(model.model_rebuild(raise_errors=False, _types_namespace={}))
+
+
 def read_type_hints(cls: type[Any]) -> dict[str, Any]:
     """Return a class's annotations or, if they cannot be evaluated, only its sensitive marks."""
     try:
         return typing.get_type_hints(cls, include_extras=True)
     except Exception:  # noqa: BLE001  (an annotation names a local class, or is valid only for type checkers)
-        annotations = (item for base in cls.__mro__ for item in inspect.get_annotations(base).items())
-        return {name: SensitiveMark for name, hint in annotations if "Sensitive" in str(hint)}
+        texts = (item for base in cls.__mro__ for item in get_annotations(base, format=Format.STRING).items())
+        return {name: SensitiveMark for name, text in texts if "Sensitive" in text}
 
 
 def mask_fields(data: JsonValue, names: Collection[str], secrets: Collection[str] = ()) -> JsonValue:

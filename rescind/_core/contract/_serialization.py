@@ -15,7 +15,7 @@ from pydantic import AliasChoices, BaseModel, JsonValue, RootModel, ValidationEr
 from pydantic.fields import FieldInfo
 from pydantic_core import from_json, to_json
 
-from rescind._core.contract._sensitive import track_secrets
+from rescind._core.contract._sensitive import resolve_model, track_secrets
 
 _Problem: TypeAlias = tuple[tuple[int | str, ...], str]
 """The location and type of a Pydantic error."""
@@ -109,6 +109,7 @@ def _iter_nested_models(annotation: Any, seen: set[Any] | None = None) -> Iterat
         yield from _iter_nested_models(argument, seen)
     if isclass(annotation) and issubclass(annotation, BaseModel) and annotation not in seen:
         seen.add(annotation)
+        resolve_model(annotation)
         yield annotation
         for field in annotation.model_fields.values():
             yield from _iter_nested_models(field.annotation, seen)
