@@ -34,6 +34,7 @@ from pydantic_core import CoreSchema, from_json, to_json
 from pydantic_core.core_schema import no_info_plain_validator_function
 from temporalio import activity, workflow
 from temporalio.api.common.v1 import Payload
+from temporalio.contrib.pydantic import pydantic_data_converter
 from temporalio.converter import PayloadConverter, value_to_type
 
 from rescind._core.adapters._declared_types import to_checkable_type
@@ -227,7 +228,9 @@ class AdaptedSignature:
     @functools.cached_property
     def request_type(self) -> Any:
         """The model with one field for each parameter."""
-        defaults = self.encode_defaults(PayloadConverter.default)
+        # The worker's converter is not known yet. Temporal's default one cannot read a plain `Enum` or a `Decimal`.
+        defaults = self.encode_defaults(pydantic_data_converter.payload_converter)
+        defaults |= self.encode_defaults(PayloadConverter.default)
         name = self._activity_name
         fields: dict[str, Any] = {
             item.field: (
