@@ -6,7 +6,7 @@ from enum import StrEnum
 
 from tests.support.exemptions import Exemption
 from tests.system.providers.cells import Cell
-from tests.system.providers.fakes import Entry, Party, Provider
+from tests.system.providers.fakes import Entry, LaggingReads, Party, Provider
 
 
 @dataclass(frozen=True)
@@ -80,13 +80,17 @@ def needs_operator(cell: Cell, provider: Provider, claims: Mapping[Party, Claim]
     - No recorded fact can settle the case: the step's request went to an account that the worker has since lost; or
       its outcome is unknown and there is no lookup; or it failed definitely, and a lookup by the arguments finds a
       complete effect. The same facts would result if an outside writer had just made that effect and caused the error.
+    - Its compensation has lost its response, and the search lags, so that it may never have shown the effect. Then
+      "not found" does not prove that the compensation has worked, and a repeat could refund twice.
     - An undo would remove another's work: a neighbour committed a shared effect that did not exist when the own step
       began, and that the own step therefore made or may have made.
     """
     is_out_of_reach = provider.account != "first"
     is_concurrent = cell.neighbour in ("racing", "during", "during_undo") and "lock" not in cell.declared
     is_relied_on = provider.is_shared and is_concurrent and claims.get("neighbour", Claim()).is_committed
-    return not claims["own"].is_committed and (is_out_of_reach or _is_undecidable(cell) or is_relied_on)
+    is_undo_unknown = "own" in provider.unanswered_undos and isinstance(provider, LaggingReads)
+    is_unsettled = is_out_of_reach or is_undo_unknown or _is_undecidable(cell)
+    return not claims["own"].is_committed and (is_unsettled or is_relied_on)
 
 
 def _is_undecidable(cell: Cell) -> bool:
