@@ -109,7 +109,7 @@ NOT_CHECKED = {
     "It moves neither money nor stock.": {
         "agents": "notes.py",
         "changes": "test_deploys.py",
-        "evidence": "providers.py",
+        "evidence": "providers.py two_orders.py:Order",
         "isolation": "two_orders.py:Order tenants.py:SignUp",
         "mcp": "crm_workflow.py:RenameContact",
         "ready-made-tools": "preview.py:CreatePreview release.py:Release",

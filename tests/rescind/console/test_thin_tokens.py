@@ -40,7 +40,7 @@ class Provider:
 
     def issue(self, claims: dict[str, Any]) -> str:
         required = {"iss": self.issuer, "sub": "1", "aud": "rescind", "exp": time.time() + 300}
-        return jwt.encode(required | claims, KEY, "ES256")
+        return jwt.encode(required | claims, jwt.Key.load(KEY, "ES256"))
 
     def make_policy(self) -> OperatorPolicy:
         return OperatorPolicy.model_validate(
