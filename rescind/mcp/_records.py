@@ -28,8 +28,13 @@ CHANGE_ID_PATTERN = r"[0-9a-z]{9}-[0-9a-z]{6}"
 _DIGITS = string.digits + string.ascii_lowercase
 _TIME_DIGITS = 9
 _CALL_ID_RETENTION = timedelta(days=1)
-_SECRET_NAME = re.compile(r"KEY|TOKEN|SECRET|PASS|CREDENTIAL|AUTH|COOKIE|(^|_)PAT$", re.IGNORECASE)
-_SECRET_VALUE = re.compile(r"://[^/@\s]+@|://[^/\s:]*:.*@|password\s*=|\bbearer\s", re.IGNORECASE)
+_SECRET_NAME = re.compile(
+    r"KEY|TOKEN|SECRET|PASS|CREDENTIAL|AUTH|COOKIE|WEBHOOK|(^|_)PAT(_|$)|_PWD(_|$)", re.IGNORECASE
+)
+_SECRET_VALUE = re.compile(
+    r"://[^/@\s]+@|://[^/\s:]*:.*@|password\s*=|\bbearer\s|://\S*hook|[?&][\w-]*(key|token|secret)=",
+    re.IGNORECASE,
+)
 
 
 class StartCommand(BaseModel, frozen=True):

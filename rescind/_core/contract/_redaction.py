@@ -13,6 +13,24 @@ from rescind._core.contract._sensitive import MASK, find_secrets
 from rescind.evidence._url_passwords import find_url_passwords
 
 _SECRET_NAME_SUFFIXES = ("KEY", "TOKEN", "SECRET", "PASSWORD")
+_SECRET_WORD = re.compile(
+    r"(?:^|_)(?:(?:API|ACCESS|SECRET)?KEYS?|TOKEN|SECRETS?|PASS(?:WORD|WD|PHRASE)?|(?<=_)PWD|PAT|CREDENTIALS?)(?=_|$)"
+)
+_PUBLIC_WORD = re.compile(
+    r"_(?:IDS?|ARN|NAME|FILE|PATH|DIR|HOST|REGION|TYPE|HEADER|PREFIX|ALGORITHM|VERSION|TTL|SECONDS|MS)(?=_|$)"
+)
+"""After a secret word, one of these means that the variable only describes a secret, as in `ACCESS_KEY_ID`."""
+_LOCATION = re.compile(r"[~.]*(?:/[a-z0-9_.-]+){2,}/?|[\w.~-]*(?:/[\w.-]+)+\.[a-z]{3,4}|[\w+]+://.*")
+"""A path or a URL. A key in Base64 may also have slashes, but it has capitals and no dot."""
+_SHORT_WORD = r"[A-Za-z][a-z]{0,10}"
+_WEBHOOK_PATH = re.compile(r"""https?://[^/\s]+/([^\s,"']+)""")
+_PLAIN_PATH = re.compile(rf"(?:(?:{_SHORT_WORD}|v\d)(?:[/_.-]+|$))*")
+_URL_TOKEN = re.compile(
+    rf"""(https?://)(?!{_SHORT_WORD}[:@])([\w.~%+=-]{{8,}})(?=(?::|:x-oauth-basic)?@)"""
+    r"|([?&](?i:(?:[\w-]*(?:api|access|auth|client|private|refresh|security|subscription)[_-]?)?(?:key|token|secret)"
+    r"""|sig|[\w-]*signature)=)([\w.~%+/=:-]{7,}[\w=-])"""
+)
+"""A token in place of a URL's user, or in its query. Other keys, such as `idempotency_key`, are not secret."""
 _QUERY_PASSWORD = re.compile(r"[?&](?:ssl)?password=(([^&\s]+)[^&]*)")
 _KEYWORD_PASSWORD = re.compile(r"(?<!\S)(?:ssl)?password\s*=\s*(?:'((?:\\.|[^'\\])*)'|((?:\\.|\S)+))")
 _UNQUOTED_PASSWORD = re.compile(r"(?<!\S)(?:ssl)?password\s*=\s*([^'\s].*?)(?=\s+\w+\s*=|$)")
@@ -32,9 +50,10 @@ is_rescind_activity: ContextVar[bool] = ContextVar("rescind_is_rescind_activity"
 def redact_secrets(data: JsonValue) -> JsonValue:
     """Replace each secret with the name of the environment variable that holds it, in upper case.
 
-    Secrets are the values of variables whose names end with `KEY`, `TOKEN`, `SECRET` or `PASSWORD`, the keys in
-    `RESCIND_KEYS`, and passwords in URLs and DSNs (`postgresql://user:password@host`, `password=...`). Values shorter
-    than 8 characters are ignored.
+    Secrets are the values of variables whose names have a word such as `KEY`, `TOKEN`, `SECRET`, `PASS` or `PAT`, the
+    keys in `RESCIND_KEYS`, the paths of webhook URLs, and passwords and tokens in URLs and DSNs (`password=...`,
+    `https://user:password@host`, `?api_key=...`). Values shorter than 8 characters are ignored, and so are settings
+    that only describe a secret, such as `ACCESS_KEY_ID` or `PASSWORD_FILE`.
     """
     return _replace_secrets(data, _list_secrets(tuple(os.environ.items())))
 
@@ -45,7 +64,7 @@ def redact_secrets_in_text(text: str) -> str:
 
 
 def redact_message(text: str) -> str:
-    """Redact secrets and the password of any URL, if one of Rescind's activities is running.
+    """Redact secrets and the credentials of any URL, if one of Rescind's activities is running.
 
     Use it only for messages. A request or a result must keep its values, because the compensation needs them.
     """
@@ -53,8 +72,10 @@ def redact_message(text: str) -> str:
 
 
 def mask_quoted_passwords(text: str) -> str:
-    """Mask the password of each URL in a message. This reads no environment, so workflow code may call it."""
-    return _QUOTED_URL_PASSWORD.sub(rf"\1\2{MASK}", text)
+    """Mask the password or token of each URL in a message. This reads no environment, so a workflow may call it."""
+    for pattern, kept in ((_QUOTED_URL_PASSWORD, r"\1\2"), (_URL_TOKEN, r"\1\3")):
+        text = pattern.sub(kept + MASK, text)
+    return text
 
 
 def has_redaction_marker(text: str) -> bool:
@@ -82,15 +103,35 @@ def _find_secrets(name: str, value: str) -> list[str]:
         return _ENCRYPTION_KEY.findall(value)
     if name.endswith(_SECRET_NAME_SUFFIXES):
         return [value]
+    if _is_named_secret(name.upper(), value):
+        return [value, *value.split(",")]
     # An error can quote the setting, with its escapes, or the password itself.
     in_urls = [
         *find_url_passwords(value),
         *(item for pair in _QUERY_PASSWORD.findall(value) for item in pair),
+        *(match[2] or match[4] for match in _URL_TOKEN.finditer(value)),
+        *_find_webhook_paths(name, value),
     ]
     in_keywords = ["".join(groups) for groups in _KEYWORD_PASSWORD.findall(value)]
     in_keywords += _UNQUOTED_PASSWORD.findall(value)  # with spaces
     unescaped = [re.sub(r"\\(.)", r"\1", password) for password in in_keywords]
     return list(dict.fromkeys([*in_urls, *in_keywords, *map(unquote, in_urls), *unescaped]))
+
+
+def _is_named_secret(name: str, value: str) -> bool:
+    """Return whether a word of the name says that the value is a secret, and nothing speaks against that."""
+    words = list(_SECRET_WORD.finditer(name))
+    if not words or _LOCATION.fullmatch(value):
+        return False
+    rest = name[words[-1].end() :]
+    return not (rest and (_PUBLIC_WORD.search(rest) or re.fullmatch(_SHORT_WORD, value)))
+
+
+def _find_webhook_paths(name: str, value: str) -> Iterator[str]:
+    """Yield the paths that let anybody post to a webhook. Some clients quote a path without its host."""
+    for url in _WEBHOOK_PATH.finditer(value):
+        if "hook" in f"{name} {url[0]}".lower() and not _PLAIN_PATH.fullmatch(url[1]):
+            yield url[1]
 
 
 def _replace_secrets(data: JsonValue, secrets: Sequence[tuple[str, str]]) -> JsonValue:

@@ -8,6 +8,7 @@ from pydantic import JsonValue
 
 from rescind._core.contract._redaction import has_redaction_marker, mask_quoted_passwords, redact_secrets
 from rescind.evidence._url_passwords import mask_url_password
+from rescind.mcp._records import is_credential
 
 
 def test_secrets_in_data(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -95,6 +96,12 @@ def test_digits_that_are_no_port_are_part_of_the_password(monkeypatch: pytest.Mo
         ("for url 'https://shop:pw@billing/refunds'", "for url 'https://shop:•••@billing/refunds'"),
         ("redis://:p@ss@cache:6379 is down", "redis://:•••@cache:6379 is down"),
         ("postgresql://db/shop?password=pw&user=app", "postgresql://db/shop?password=•••&user=app"),
+        ("GET /v1?apiKey=a1b2c3d4&page=2 failed", "GET /v1?apiKey=•••&page=2 failed"),
+        ("'https://s3/a?X-Amz-Signature=0f3a9c1d'", "'https://s3/a?X-Amz-Signature=•••'"),
+        ("https://ghp_16C7e42F292c@git/shop", "https://•••@git/shop"),
+        ("https://sk_live_16C7e42F:@billing", "https://•••:@billing"),
+        ("postgresql://shop_reader@db/shop", None),
+        ("https://billing/charges?idempotency_key=order-17-charge&key=colour", None),
         ("https://shop:[BILLING_URL]@billing", None),
         ("https://billing:8443/users/ada@example.com", None),
         ('["https://billing:8443","ada@example.com"]', None),
@@ -102,3 +109,49 @@ def test_digits_that_are_no_port_are_part_of_the_password(monkeypatch: pytest.Mo
 )
 def test_password_of_any_url_is_masked(message: str, masked: str | None) -> None:
     assert mask_quoted_passwords(message) == (masked or message)
+
+
+@pytest.mark.parametrize(
+    ("name", "template", "secret"),
+    [
+        ("STRIPE_API_KEY_LIVE", "{}", "sk_live_onlylowercase"),
+        ("SECRET_KEY_BASE", "{}", "0f3a9c1d77be4410"),
+        ("DB_PASS", "{}", "sunshine"),
+        ("MYSQL_PWD", "{}", "hunter2hunter2"),
+        ("GITHUB_PAT", "{}", "ghp_16C7e42F292c"),
+        ("AWS_SECRET_2", "{}", "/Jalr/K7MDENG/bPxRfiCY"),
+        ("PARTNER_API_KEYS", "first-key-1,{}", "second-key-2"),
+        ("SLACK_URL", "https://hooks.example.com/{}", "services/T01/B02/Xy81kQ"),
+        ("ORDERS_WEBHOOK", "https://chat.example.com/{}", "in/qwhzkdnvbeuslapqmz"),
+        ("RATES_URL", "https://rates.example.com/v1?base=eur&api_key={}&page=2", "a1b2c3d4e5"),
+        ("REPOSITORY", "git+https://{}@git.example.com/shop", "ghp_16C7e42F292c"),
+    ],
+)
+def test_secret_is_recognized_by_a_word_of_its_name_or_its_place_in_a_url(
+    monkeypatch: pytest.MonkeyPatch, name: str, template: str, secret: str
+) -> None:
+    monkeypatch.setenv(name, template.format(secret))
+    assert redact_secrets(f"rejected <{secret}>") == f"rejected <[{name}]>"
+    assert mask_quoted_passwords(redacted := str(redact_secrets(template.format(secret)))) == redacted
+    assert is_credential(name, template.format(secret))  # so an MCP proxy does not save it
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("AWS_ACCESS_KEY_ID", "AKIA0000EXAMPLE"),
+        ("DB_PASSWORD_FILE", "db-password.txt"),
+        ("GOOGLE_APPLICATION_CREDENTIALS", "/Users/Ada/shop.json"),
+        ("TLS_KEY_LIVE", "/run/secrets/tls"),
+        ("TOKEN_STORE", "postgres"),
+        ("TOKEN_SERVICE", "https://login.example.com/oauth2"),
+        ("MAX_TOKENS", "10000000"),
+        ("KEYCLOAK_REALM", "shop-staff-2"),
+        ("PWD", "/Shop2026"),
+        ("WEBHOOK_URL", "https://shop.example.com/v1/webhooks/payments"),
+        ("REPOSITORY", "https://deployer@git.example.com/shop?sort_key=created_at"),
+    ],
+)
+def test_harmless_setting_stays_readable(monkeypatch: pytest.MonkeyPatch, name: str, value: str) -> None:
+    monkeypatch.setenv(name, value)
+    assert mask_quoted_passwords(str(redact_secrets(value))) == value
