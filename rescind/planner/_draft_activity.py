@@ -19,7 +19,7 @@ from rescind.plans._model_retries import PLAN_ATTEMPTS, TURN_ATTEMPTS, limit_ret
 from rescind.plans._payloads import ASK_MODEL, PlanDraftResult, Question, list_unfinished_steps
 from rescind.plans._permanent_steps import mark_model_steps
 from rescind.plans._preview import validate_replan
-from rescind.plans._repeats import list_repeats
+from rescind.plans._repeats import list_equal_steps, list_repeats
 
 
 def planner_activities(tools: Iterable[Tool[Any, Any]]) -> list[Callable[..., Any]]:
@@ -86,9 +86,14 @@ def validate_draft(
         if marked.steps != checked.plan.steps:  # a replan may be unable to get the approval
             checked = _validate_draft_steps(marked.model_dump(mode="json")["steps"], params, allowed)
     problems += checked.problems
-    if problems or checked.plan is None:
+    questions = list_equal_steps(checked.plan.steps if checked.plan else [], params.stand, allowed)
+    repeated = {each.place for each in [*problems, *kept_repeats] if each.fault is ProblemCode.SAME_STEP}
+    questions = [each for each in questions if each.place not in repeated]
+    is_answered = {each.message for each in questions} <= {each.message for each in params.problems}
+    if problems or checked.plan is None or not is_answered:
+        # A request has only the last problems, so answered questions stay among them.
         return PlanDraftResult(
-            draft=dict(draft), problems=problems[:MAX_DRAFT_PROBLEMS], warnings=kept_repeats
+            draft=dict(draft), problems=[*problems[:MAX_DRAFT_PROBLEMS], *questions], warnings=kept_repeats
         )
     return PlanDraftResult(plan=checked.plan, warnings=[*kept_repeats, *respellings[:MAX_DRAFT_PROBLEMS]])
 

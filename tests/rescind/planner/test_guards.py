@@ -162,3 +162,27 @@ def test_models_decimal_keeps_its_warning_after_it_is_respelled():
     draft = {"steps": [{"id": "a", "tool": "ecs.deploy", "arguments": arguments}]}
     warnings = validate_draft(draft, Question(ask=ASK), TOOLS).warnings
     assert [each.place for each in warnings] == ["/steps/0/arguments/memory"]
+
+
+def test_equal_steps_of_a_models_plan_are_questioned_once_but_not_those_of_a_file():
+    def answer(steps, problems=()):
+        return validate_draft({"steps": steps}, Question(ask=ASK, problems=[*problems]), TOOLS)
+
+    again = email(on_undo="correct") | {"id": "again"}  # the default
+    first = answer([email(), again])
+    assert (first.plan, [(each.fault, each.place) for each in first.problems]) == (
+        None,
+        [("same_step", "/steps/1")],
+    )
+    misspelt = answer([email(), again, flight("a", pasenger="Bo")], first.problems)
+    assert len(answer([email(), again], misspelt.problems).plan.steps) == 2
+    assert answer([email(), again, email() | {"id": "third"}], first.problems).plan is None
+    assert check({"steps": [email(), again]}, TOOLS).problems == []
+
+
+def test_equal_new_steps_are_questioned_unless_they_were_accepted_or_allow_repeats():
+    steps = [email(), email() | {"id": "again"}]
+    repeatable = [tool.model_copy(update={"allow_repeats": True}) for tool in TOOLS]
+    assert [each.fault for each in replan(steps).problems] == ["same_step"]
+    assert replan(steps, pending=steps).plan
+    assert replan(steps, tools=repeatable).plan
