@@ -1,13 +1,14 @@
-"""A migration's undo drops no value that a default has generated since."""
+"""A migration's undo drops no value that a default has generated since, and claims no more than it has tested."""
 
 from contextlib import nullcontext
 
 import pytest
 
-from rescind import Call, Receipt
-from rescind.evidence import Conflict
+from rescind import Call, Grade, Receipt
+from rescind.evidence import Conflict, Refused
 from rescind.tools.postgres.migration import Migrate, migrate, migrate_back
 from tests.rescind.tools.postgres_fixtures import database, run, server
+from tests.rescind.tools.postgres_migrations import apply
 
 __all__ = ["database", "server"]
 
@@ -34,3 +35,12 @@ async def test_generated_value_of_a_later_row_is_a_conflict(
         await migrate_back(receipt)
 
     assert len(run(database, "TABLE t")[0]) == (2 if is_conflict else 1)
+
+
+async def test_down_that_cannot_be_tested_is_not_accepted_as_exact(database: str) -> None:
+    run(database, "CREATE TYPE mood AS ENUM ('new'); CREATE TABLE visit (mood mood)")
+    up, down = "ALTER TYPE mood ADD VALUE 'sad'", "DELETE FROM visit WHERE mood = 'sad'"
+    with pytest.raises(Refused):
+        await apply(up, down, "exact")
+    receipt = await apply(up, down, "equivalent")  # this would fail if the value had been added
+    assert (await migrate_back(receipt)).grade is Grade.RESIDUE

@@ -103,10 +103,9 @@ order, a sequence advanced or a materialized view was refreshed. It is `unverifi
 writes, or a rare kind of object such as an operator or a role.
 
 **Enum values.** If `down` uses an enum value that `up` adds, PostgreSQL cannot run `down` before the commit. The
-migration is committed with an untested `down`, and `restores="exact"` is not enforced. It waits for approval if `up`
-changes or removes existing data, but Rescind gives no other warning. You learn only during a real undo whether `down`
-fails, takes too long, causes a conflict or leaves something behind. To have `down` tested, add the enum value in an
-earlier migration.
+migration waits for approval if `up` changes or removes existing data. Otherwise it is rejected with `restores="exact"`,
+and committed with an untested `down` without it. You then learn only during a real undo whether `down` fails, takes too
+long, causes a conflict or leaves something behind. To have `down` tested, add the enum value in an earlier migration.
 
 **Concurrency.** Reading the schema can wait for DDL on any table, so concurrent migrations may need several attempts.
 Writing the marker is DDL and fires the database's event triggers, except those that the migration itself installs.

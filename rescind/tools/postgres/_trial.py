@@ -79,7 +79,13 @@ async def apply_with_trial(
         _reject_self_removal(request, appended if is_down_done else None)
     findings = await asyncio.to_thread(_compare_data, before, applied, undone)
     may_lose = bool(findings.lost or findings.at_risk)
-    if undone and request.restores == "exact" and not may_lose:
+    if request.restores == "exact" and not may_lose:
+        if undone is None:
+            raise Refused(
+                f"`down` of the migration {request.name!r} cannot be tested to restore exactly, because it uses an "
+                "enum value that `up` adds. Nothing was changed. Add the value in an earlier migration, or change "
+                "`restores`"
+            )
         unrestored = describe_unrestored_objects(undone.changes | applied.changes, undone.digests)
         if different := unrestored + findings.leftover:
             raise Refused(
