@@ -72,8 +72,9 @@ def undoable_tool(
     """Turn an existing function tool into a Rescind tool with the same name and arguments, which runs as an activity.
 
     Call this at import time. Pass the result to `RescindPlugin`, and to the agent's saga tools instead of the original.
-    A warning is logged if the tool returns a value, and neither `failed_if`, `state` nor `lookup` can show a failure.
-    Such a tool's undo is `unverified`. If the tool raises all of its errors, pass `failed_if=lambda _: False`.
+    Agents' tools often return their errors, so a tool needs `failed_if` unless it is annotated to return None. If the
+    tool raises all of its errors, pass `failed_if=lambda _: False`.
+    Without `state` or `lookup`, the tool's undo is `unverified`.
     A cursor or file can be read only once, so return its contents if several of the callbacks need them.
 
     The tool may return any value. The model receives what its framework would make of it, after redaction, and files
@@ -190,19 +191,6 @@ def undoable_tool(
             _LOG.warning(
                 "The option %s of the tool %s has no effect, because %s", option, function.name, reason
             )
-    if (
-        is_first
-        and (failed_if, state, lookup) == (None, None, None)
-        and function.returns not in (None, type(None))
-    ):
-        _LOG.warning(
-            "Every value that the tool %s returns counts as a success, even an error message, and %s. Pass "
-            "failed_if=lambda result: ... to undoable_tool, or failed_if=lambda _: False if the tool raises its errors",
-            function.name,
-            "is reported as an effect"
-            if undo is None
-            else "its unverified undo could remove what existed before",
-        )
     return declared
 
 

@@ -193,12 +193,19 @@ class TypedInput:
 
 
 def explain_refused_arguments(
-    model: type[BaseModel], value: JsonValue, allow_exemptions: Callable[[], bool]
+    model: type[BaseModel],
+    value: JsonValue,
+    allow_exemptions: Callable[[], bool] = lambda: True,
+    text: str = "",
 ) -> str:
-    """Describe the values that an activity would misread, or return an empty string. The core calls this by name."""
+    """Describe the values that an activity would misread, or return an empty string. The core calls this by name.
+
+    `text` is the value's JSON as a model wrote it, if that is known.
+    """
+    typed = TypedInput(Document(value, text, is_json=True) if text else None, allow_exemptions)
     return "; ".join(
         explain_validation_error(model, error).about(".".join(map(str, error["loc"])))
-        for error in TypedInput(None, allow_exemptions).find_refused_arguments(model, value)[:10]
+        for error in typed.find_refused_arguments(model, value)[:10]
     )
 
 

@@ -49,6 +49,11 @@ LOOKUP_BY_KEY_QUESTION = (
     "only this call's effect. Pass lookup_by_key=False if it ever searches by a name or another argument"
 )
 
+FAILED_IF_QUESTION = (
+    "say how the tool reports a failure, because a returned error would count as a success: pass failed_if=lambda "
+    "result: ... to recognize one, or failed_if=lambda _: False if the tool raises all of its errors"
+)
+
 _ROWS_QUESTION = (
     "say whether sagas can share this step's rows: pass detect_conflicts=False if calls are independent, as debits and "
     'plain inserts are. For an upsert or an overwrite, pass acts_on=("table/{id}",) with lock=True, let the step '

@@ -62,8 +62,11 @@ _TOOL_MODULE_PATTERN = re.compile(
 _moments = itertools.count()
 """Orders responses and refusals. Workflows share it, so only the order of two values is the same on replay."""
 
-given_arguments = ContextVar[JsonValue]("rescind_given_arguments", default=None)
-"""Set by an adapter around an `activity_as_tool` that drops unknown fields, to the arguments that the model gave."""
+given_arguments = ContextVar[tuple[JsonValue, str]]("rescind_given_arguments", default=(None, ""))
+"""The arguments that the model gave, and their text.
+
+An adapter sets them around an `activity_as_tool` that drops unknown fields, and reads `42.00` as 42.
+"""
 
 
 @dataclass(eq=False)
@@ -264,12 +267,14 @@ class ModelCall:
             self.is_skipped = True
             raise SagaRefused(f"Invalid arguments; nothing was done: {problems}")
         # With "shows_errors", the framework passes the model's values on as they are.
-        given = dict(request) if self.kind == "shows_errors" else given_arguments.get()
+        given, text = (dict(request), "") if self.kind == "shows_errors" else given_arguments.get()
         fields = importlib.import_module("rescind.parsing._ignored_fields")
-        ignored = fields.explain_ignored_fields(tool.request_type, given)
-        if record_refusal("arguments", is_refused=bool(ignored)):
+        problems = fields.explain_ignored_fields(tool.request_type, given)
+        if text and not problems:
+            problems = parsing.explain_refused_arguments(tool.request_type, given, text=text)
+        if record_refusal("arguments", is_refused=bool(problems)):
             self.is_skipped = True
-            raise SagaRefused(f"Invalid arguments; nothing was done: {ignored}")
+            raise SagaRefused(f"Invalid arguments; nothing was done: {problems}")
 
     def reject_repeat(self, context: SagaContext, tool: AnyTool, request: JsonValue) -> None:
         """Raise `SagaRefused` for a call that equals a step, unless the model has been told so and insists.

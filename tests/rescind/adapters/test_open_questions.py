@@ -69,7 +69,7 @@ def local(**options: Any) -> None:
 
 
 def tool(**options: Any) -> None:
-    undoable_tool(write, **{"undo": erase} | options)
+    undoable_tool(write, **{"undo": erase, "failed_if": lambda _: False} | options)
 
 
 def remote(**options: Any) -> None:
@@ -288,7 +288,8 @@ def list_examples(declare: Any, **options: Any) -> list[str]:
 def test_example_for_each_kind_of_write_is_accepted(declare: Any, index: int) -> None:
     examples = list_examples(declare)
     assert len(examples) == 4
-    eval(examples[index])
+    # No answer about returned errors is safe to copy, so the examples leave that question to the author.
+    eval(examples[index].replace("undoable_tool(write,", "undoable_tool(write, failed_if=lambda _: False,"))
     assert len(UNDOABLE_ACTIVITIES) + len(REMOTE_DECLARATIONS) == 1
 
 

@@ -65,6 +65,7 @@ def cancel(booking: str, *, day: date, fee: int = Field(default=0)) -> None:
 
 def wrap(function: Any, **options: Any) -> Any:
     options = {"undo": cancel, "undo_args": lambda args, result: [result, args.day]} | options
+    options = {"failed_if": lambda _: False} | options
     if options["undo"]:
         options = {"creates": True, "undo_idempotent": True} | options
     if "lookup" in options:
@@ -187,16 +188,20 @@ def test_schemas_are_those_of_the_framework() -> None:
     )
 
 
-def test_tool_without_result_check_logs_one_warning(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    name = wrap(book).name
-    undoable_tool(
-        book, name=name, undo=lambda: None, undo_idempotent=True, creates=True
-    )  # as the workflow sandbox does
-    for option in ("failed_if", "state", "lookup"):
-        wrap(book, acts_on=("days/{day}",), **{option: lambda day: None})
-    assert ["failed_if=" in message for message in caplog.messages] == [True]
+@pytest.mark.parametrize(
+    "options",
+    [{}, {"lookup": lambda day: None}, {"undo": None, "undo_args": None, "risk": Risk.HIGH}],
+)
+def test_tool_that_may_return_an_error_needs_failed_if(options: dict[str, Any]) -> None:
+    def unannotated(day: date): ...
+
+    def silent(day: date) -> None: ...
+
+    for function in (book, unannotated):
+        with pytest.raises(ToolRefused) as refused:
+            wrap(function, failed_if=None, **options)
+        assert ["failed_if=" in problem for problem in refused.value.problems] == [True]
+    wrap(silent, failed_if=None, **options)
 
 
 IRREVERSIBLE = {"undo": None, "undo_args": None, "risk": Risk.HIGH}

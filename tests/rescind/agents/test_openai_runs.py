@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 from datetime import timedelta
-from typing import Any
+from typing import Annotated, Any
 
 import pytest
 from agents import Agent, OpenAIProvider, Runner, function_tool, handoff
@@ -11,11 +11,11 @@ from temporalio.client import Client, WorkflowFailureError
 from temporalio.openai_agents import OpenAIAgentsPlugin
 from temporalio.openai_agents.workflow import activity_as_tool
 
-from embedded.scripted_model import Http, Scripted, calls
+from embedded.scripted_model import Http, Raw, Scripted, calls
 from rescind import RescindPlugin, Risk, Saga, undoable
 from rescind.agents import AgentCalls, AgentOutcome, Limits
 from rescind.agents.openai_agents import saga_tools
-from rescind.tools.money import Currency
+from rescind.tools.money import WHOLE, Currency
 from tests.rescind import toy_world as toy
 from tests.rescind.agents.scenarios import ASKED, DONE, make, report_outcome
 from tests.rescind.namespaces import define_task_queue
@@ -53,6 +53,13 @@ async def tip_porter(world: str, currency: Currency) -> None:
     toy.WORLDS[world].make(currency, "paid")
 
 
+@activity.defn
+async def pay_deposit(world: str, amount: Annotated[int, WHOLE] = 0, gift: int = 0, seats: int = 1) -> None:
+    """Pay a deposit."""
+    toy.WORLDS[world].make(f"{amount} {gift} {seats}", "paid")
+
+
+DEPOSIT = undoable(pay_deposit, undo=None, risk=Risk.HIGH)
 TIP = undoable(tip_porter, undo=None, risk=Risk.HIGH)
 HOLD = undoable(
     hold_cabin,
@@ -79,7 +86,7 @@ class Delegate:
 
     @workflow.run
     async def run(self, defers_text: bool) -> None:
-        async with Saga(approved=[toy.TELL_WORLD, TEXT, TIP]) as saga:
+        async with Saga(approved=[toy.TELL_WORLD, TEXT, TIP, DEPOSIT]) as saga:
             limits = Limits(defer=[toy.TELL_WORLD, *[TEXT] * defers_text])
             own = saga_tools(saga, TOOLS, limits=limits)
             helper = Agent(name="helper", model="scripted", tools=own, output_type=AgentOutcome)
@@ -103,6 +110,7 @@ class Delegate:
                 *saga_tools(saga, [TEXT])[:1],
                 helper.as_tool("ask", "Delegate.", max_turns=2),
                 *(activity_as_tool(each, **OPTIONS) for each in (hold_cabin, text_guest, tip_porter)),
+                activity_as_tool(pay_deposit, **OPTIONS),
                 hold_any,
                 *own,
             ]
@@ -137,7 +145,7 @@ async def client(stack_environment: dict[str, str], ledger_dsn: str, one_model: 
     ASKED.base_url = one_model.url
     plugins = [
         OpenAIAgentsPlugin(model_provider=OpenAIProvider(openai_client=ASKED)),
-        RescindPlugin([*TOOLS, HOLD, TEXT, TIP], ledger=ledger_dsn, sweeping=None),
+        RescindPlugin([*TOOLS, HOLD, TEXT, TIP, DEPOSIT], ledger=ledger_dsn, sweeping=None),
     ]
     return await Client.connect(stack_environment["TEMPORAL_ADDRESS"], plugins=plugins)
 
@@ -232,6 +240,18 @@ async def test_activity_as_tool_returns_a_refused_argument_to_the_model(
     ]
     await (await sagas.start(Delegate.run, False)).result()
     assert (list(world.things), "Invalid arguments" in model.heard(1)[0]) == (["eur"], True)
+
+
+async def test_activity_as_tool_judges_a_number_as_the_model_wrote_it(
+    model: Scripted, world: World, sagas: Sagas
+) -> None:
+    fields = '"amount": 42.00', '"amount": "43.00"', '"gift": 44.00', '"amount": 4200, "seats": 2.0'
+    model.answers = [
+        *(calls(("pay_deposit", Raw(f'{{"world": "{world.name}", {each}}}'))) for each in fields),
+        DONE,
+    ]
+    await (await sagas.start(Delegate.run, False)).result()
+    assert list(world.things) == ["4200 0 2"]
 
 
 async def test_activity_as_tool_runs_neither_a_misspelt_call_nor_an_unconfirmed_repeat(

@@ -58,6 +58,8 @@ class Shop:
             return f"{account}:1" if sum(self.books[account]) > 0 else None
 
         shared: Any = {"idempotent": False, "max_provider_delay": 0 * SECOND}
+        if kind == "function":
+            shared["failed_if"] = lambda _: False
         stated = {"undo_idempotent": False, "creates": True, "lookup_by_key": False}
         options = {"undo_args": lambda _, payment: [payment], **shared, **stated, **options}
         declare: Any = {"activity": undoable, "function": undoable_tool, "remote": undoable_remote}[kind]

@@ -175,7 +175,9 @@ async def test_agents_tool_is_its_own_undo_after_a_lost_response(app: App) -> No
     def get_plan(customer: str) -> str:
         return provider.get(customer)
 
-    tool = undoable_tool(set_plan, undo=set_plan, state=get_plan, restores="plan", acts_on=ACTS_ON)
+    tool = undoable_tool(
+        set_plan, undo=set_plan, failed_if=lambda _: False, state=get_plan, restores="plan", acts_on=ACTS_ON
+    )
 
     async def body() -> None:
         async with Saga() as saga:
