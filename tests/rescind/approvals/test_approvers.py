@@ -112,9 +112,10 @@ async def test_requester_of_an_undo_is_unverified_without_a_policy(worker):
         pytest.param({}, {"intended", "applied", "undoing", "stuck", "in_doubt"}, id="automatic"),
         pytest.param(
             {"committed": True},
-            {"intended", "applied", "undoing", "stuck", "in_doubt", "disputed"},
+            {"intended", "applied", "undoing", "stuck", "in_doubt"},
             id="an operator's",
         ),
+        pytest.param({"committed": True, "steps": ("disputed",)}, {"disputed"}, id="a disputed step"),
         pytest.param({"committed": True, "steps": ("stuck", "undone")}, {"stuck"}, id="some steps"),
         pytest.param({"steps": ()}, set(), id="no steps"),
     ],

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 import pytest
 from temporalio import activity
-from temporalio.client import WorkflowUpdateFailedError
+from temporalio.client import WorkflowFailureError, WorkflowUpdateFailedError
 
 from rescind import Retries, idempotency_key, undoable
 from rescind._core.alerts._models import format_saga_path
@@ -20,6 +20,7 @@ from rescind.cli._app import app as rescind
 from rescind.console._backend import Backend
 from rescind.ledger import Ledger, install
 from rescind.reconciliation import Action
+from rescind.recovery import UndoSagaInput, start_undo
 from tests.rescind.adapters.steps.app import App, call, get_outcome, retries
 from tests.rescind.alerts.pager import Pager
 from tests.rescind.cli.views import Case, Views, case
@@ -147,9 +148,8 @@ async def find_holder_in_lists(views: Views, who: str) -> list[bool]:
 
 
 @pytest.mark.parametrize("was_refunded", [False, True], ids=["mistaken", "lookup-lagged"])
-@pytest.mark.parametrize("words", [("retry", CHARGE), ("undo", "--yes")], ids=["retry", "undo"])
 async def test_disputed_resolve_stays_listed_until_the_payment_is_refunded_once(
-    case: Case, words: tuple[str, str], was_refunded: bool
+    case: Case, was_refunded: bool
 ) -> None:
     order = await start_order(case, "decline")
     await case.expect_alert(SagaStatus.NEEDS_A_PERSON)
@@ -158,15 +158,36 @@ async def test_disputed_resolve_stays_listed_until_the_payment_is_refunded_once(
 
     assert (await case.expect(SagaStatus.NOT_CLEAN))["steps"][0]["is_disputed"]
     assert await is_listed(case)
-    assert re.search(rf"{CHARGE} +disputed", await case.run("undo", "--dry-run"))
     await case.expect_alert(SagaStatus.NOT_CLEAN)
     assert [each.closed for each in case.views.inbox.alerts if case.handle.id in each.text][-1] == []
     del FAULTS[order]
     if was_refunded:
         del PAYMENTS[order]
-    await case.run(*words)
+    await case.run("retry", CHARGE)
     await case.expect(SagaStatus.UNDONE)
     assert (order in PAYMENTS, REFUNDS[order], await is_listed(case)) == (False, not was_refunded, False)
+
+
+@pytest.mark.parametrize("is_committed", [False, True])
+async def test_undo_of_the_whole_saga_does_not_repeat_a_disputed_manual_refund(
+    case: Case, is_committed: bool
+) -> None:
+    order = await start_order(case, "decline", fail=not is_committed)
+    if is_committed:
+        await case.handle.result()
+        await case.run("undo", "--step", CHARGE, "--yes", code=3)
+    else:
+        await case.expect_alert(SagaStatus.NEEDS_A_PERSON)
+    await case.run("resolve", CHARGE, "--note", "refunded by bank transfer", code=3)
+    del FAULTS[order]
+
+    await case.run("undo", "--yes", code=3)
+    saga = f"{case.handle.id}/{case.handle.first_execution_run_id}"
+    request = UndoSagaInput(saga=saga, who="shop", why="cancelled again", committed=True)
+    with pytest.raises(WorkflowFailureError) as failure:
+        await (await start_undo(case.views.app.client, request)).result()
+
+    assert (failure.value.cause.type, REFUNDS[order], await is_listed(case)) == ("UndoIncomplete", 0, True)
 
 
 async def start_half_refunded_order(case: Case) -> str:
@@ -242,7 +263,7 @@ async def test_undo_reopens_a_disputed_step_of_a_committed_saga_but_no_waived_on
     await case.run("resolve", CHARGE, "--note", "and so is this", code=3)
     await case.expect(SagaStatus.NEEDS_A_PERSON)
 
-    await case.run("undo", "--step", CHARGE, "--yes")
+    assert re.search(rf"{CHARGE} +disputed", await case.run("undo", "--step", CHARGE, "--yes"))
 
     await case.expect(SagaStatus.UNDONE, outcome="completed", code=0)
     assert (order in PAYMENTS, REFUNDS[order]) == (False, 1)
