@@ -116,6 +116,7 @@ class ResumePreview:
     """What `resume` would do. Without `actions`, there is a `refusal`, or the saga already goes forward.
 
     `concerns` are those `lines` because of which an operator must look at this saga itself before it is resumed.
+    `has_risk` says that one of them could make work happen twice or go wrong, which only a person can rule out.
     `changed_calls` are those that show a request that a deploy has changed, which a person must confirm. `changes` has
     each step's new arguments, including those that the ledger does not know yet.
     """
@@ -124,6 +125,7 @@ class ResumePreview:
     actions: list[ResumeAction] = field(default_factory=list[ResumeAction])
     refusal: str | None = None
     concerns: list[str] = field(default_factory=list[str])
+    has_risk: bool = False
     changed_calls: list[str] = field(default_factory=list[str])
     changes: dict[str, ChangedCall] = field(default_factory=dict[str, ChangedCall])
 
@@ -170,7 +172,12 @@ async def preview_resume(server: Server, ledger: Ledger, saga: str, only: str | 
     if not preview.actions:
         return preview
     warnings = [f"WARNING: {each}." for each in concerns]
-    return replace(preview, lines=[*warnings, *preview.lines], concerns=[*warnings, *preview.concerns])
+    return replace(
+        preview,
+        lines=[*warnings, *preview.lines],
+        concerns=[*warnings, *preview.concerns],
+        has_risk=preview.has_risk or bool(warnings),
+    )
 
 
 async def list_run_concerns(
@@ -228,6 +235,7 @@ async def _preview_calls(server: Server, ledger: Ledger, saga: str, only: str | 
     changed = await list_changed_calls(server, ledger, saga)
     preview = ResumePreview([], changes=changed)
     obstacles = list[str]()
+    has_risk = False
     for step in await ForwardSagas(ledger).list_steps(saga):
         if only not in (None, step.step):
             continue
@@ -251,6 +259,7 @@ async def _preview_calls(server: Server, ledger: Ledger, saga: str, only: str | 
                 ". Unless its lookup now finds it complete, that part is compensated first" * step.has_effect
             )
             preview.lines.extend([f"WARNING: {step.concern}{undo}."] if step.concern else [])
+            has_risk |= step.progress == "was_held"
         elif step.concern and (request or step.progress in ("held", "in_doubt", "pending")):
             obstacles.append(step.concern)
     if not preview.actions:
@@ -264,7 +273,7 @@ async def _preview_calls(server: Server, ledger: Ledger, saga: str, only: str | 
         "The workflow then continues. If you did the work manually, run `confirm` instead. If the workflow has "
         "read wrong data since its last applied step, correct the data, `reject` the step, and then resume."
     )
-    return preview
+    return replace(preview, has_risk=has_risk)
 
 
 async def list_changed_calls(server: Server, ledger: Ledger, saga: str) -> dict[str, ChangedCall]:
@@ -401,6 +410,7 @@ async def _preview_reset(
         [*concerns, summary, *again, *changed_calls],
         [ResumeAction(saga, request)],
         concerns=concerns,
+        has_risk=plan.has_risk or any(step.progress == "was_held" for step in steps),
         changed_calls=changed_calls,
         changes=changed,
     )

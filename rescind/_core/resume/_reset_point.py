@@ -84,6 +84,7 @@ class ResetPlan(FrozenModel):
         awaited_steps: The failed steps about which the new run has already asked, and that the ledger must approve.
         may_fail_again: Whether an earlier reset changed a step's arguments, and this one has to send them again.
         warnings: What else may make the new run differ from the old one.
+        has_risk: Whether work could happen twice or be missing, so that a person must read the preview.
     """
 
     obstacle: str | None = None
@@ -96,6 +97,7 @@ class ResetPlan(FrozenModel):
     awaited_steps: list[str] = Field(default=[])
     may_fail_again: bool = False
     warnings: list[str] = Field(default=[])
+    has_risk: bool = False
 
 
 async def plan_reset(
@@ -124,6 +126,7 @@ async def plan_reset(
     point = _choose_point(run, keeps_input=keeps_input)
     repeated = [*_list_repeated_calls(run, point), *discarded]
     changed_arguments = _list_argument_warnings(last, run, point)
+    risks = list(_list_risks(run, point))
     children = [call.child for call in repeated if call.child]
     other = _find_other_saga(run, point) or strip_namespace(await sagas.find_later_saga(saga_id, children))
     newest_with_id = await describe_workflow_or_none(client, run.workflow_id)
@@ -144,7 +147,8 @@ async def plan_reset(
         stopped_by=last.stopped_by or run.stopped_by,
         repeated_calls=_list_names(repeated),
         may_fail_again=bool(changed_arguments),
-        warnings=[*changed_arguments, *_list_warnings(run, point)],
+        warnings=[*changed_arguments, *risks, *_list_warnings(run, point)],
+        has_risk=bool(repeated or risks),
         awaited_steps=[name for name, wait in _list_waits(run) if wait.start < point < wait.end],
         recomputed_steps=_list_recomputed_steps(run, point),
     )
@@ -413,26 +417,31 @@ def _list_waits(run: ClosedRun) -> Iterator[tuple[str, _Span]]:
                 yield name, _Span(call.end, _find_answer(run, call))
 
 
-def _list_warnings(run: ClosedRun, point: int) -> Iterator[str]:
-    """Yield what may make a run that is reset to this point differ from the old one."""
+def _list_risks(run: ClosedRun, point: int) -> Iterator[str]:
+    """Yield what may make a run that is reset to this point pay twice, or lack work that it relies on."""
     if fallbacks := _list_names(_list_fallbacks(run)):
         yield (
             "these calls were already made after the failure, and may have replaced what failed: "
             f"{', '.join(fallbacks)}. If so, use `keep` instead"
         )
     for name, step in run.steps.items():
-        if step.progress == "rejected" and any(call.task < point for call in run.by_step[name]):
-            yield f"{name} will not get corrected data, because the workflow cannot safely be reset any further back"
         if step.is_undone and run.undo_tasks.get(name, math.inf) >= point:
             yield (
                 f"{name} was undone, and a reset does not redo it. Unless the new run rolls it back too, later steps "
                 "run without it and the commit is refused. In that case, use `keep` or `undo` instead"
             )
-    if run.last_message >= point and _find_last_call(run) >= point:
-        yield "later signals and Updates arrive again at once, so the workflow may take another branch than before"
     # A reset discards the event at its point. If the task never started, that can be the firing of a timer.
     if any(timer.is_overdue and timer.task < point <= timer.end for timer in run.timers.values()):
         yield "a timer that began before the pivot has expired or soon will, and may cancel the remaining work"
+
+
+def _list_warnings(run: ClosedRun, point: int) -> Iterator[str]:
+    """Yield what else may make a run that is reset to this point differ from the old one."""
+    for name, step in run.steps.items():
+        if step.progress == "rejected" and any(call.task < point for call in run.by_step[name]):
+            yield f"{name} will not get corrected data, because the workflow cannot safely be reset any further back"
+    if run.last_message >= point and _find_last_call(run) >= point:
+        yield "later signals and Updates arrive again at once, so the workflow may take another branch than before"
     if operations := _list_names(call for call in _list_unseen_work(run, point) if not call.child):
         yield f"if {', '.join(operations)} has ended since the workflow stopped, the new run never gets its result"
 

@@ -243,7 +243,9 @@ async def test_unfinished_saga_is_resumed_only_after_its_hold(views, result):
         return not await letter.is_held()
 
     await until(has_ended)
-    await views.run("resume", letter.handle.id, "--yes")
+    if result == "stamp":  # the operator may have done the work during the hold
+        assert (await views.run("resume", letter.handle.id, "--yes")).code == 2
+    await views.run_on_terminal("resume", letter.handle.id)
     resumed = views.app.client.get_workflow_handle(letter.handle.id)
     assert (await resumed.result(), len(post.stamps)) == (result, result == "stamp")
 

@@ -199,7 +199,7 @@ async def test_two_terminals_resume_a_saga_once(views, is_stopped):
         assert "stolen card" in (await views.run("resume", order.id, "--dry-run")).out
     del BROKEN[order.id]
     results = await asyncio.gather(
-        *(views.run("resume", order.id, "--who", "anna", "--yes") for _ in range(2))
+        *(views.run_on_terminal("resume", order.id, "--who", "anna") for _ in range(2))
     )
     assert [result.code for result in results] == [0, 0], results
     assert (await get_outcome(order), read_books(order)) == (None, ["pay", "note", "label"])
@@ -225,7 +225,7 @@ async def test_corrected_address_is_used_even_after_a_second_call(views):
     del BROKEN[order.id]
     await views.run("reject", order.id, "--note", "wrong address")
     assert await get_outcome(order) == "UndoIncomplete"
-    assert "read_street" in (await views.run("resume", order.id, "--yes")).out
+    assert "read_street" in (await views.run_on_terminal("resume", order.id)).out
     assert (await get_outcome(order), read_books(order)) == (None, ["pay", "label"])
 
 
@@ -242,7 +242,7 @@ async def test_corrected_address_is_used_even_if_an_undo_followed_its_read(views
     await views.run("reject", order.id, "--note", "wrong address")
     await wait_until_unfinished(views, order.id)
     assert any("book_van#1" in line for line in await preview(views, order))
-    assert (await views.run("resume", order.id, "--yes")).code == 0
+    assert (await views.run_on_terminal("resume", order.id)).code == 0
     assert (await get_outcome(order), read_books(order)) == (None, ["pay", "van", "no van", "label"])
 
 
@@ -268,7 +268,7 @@ async def test_reset_repeats_a_repaired_call_that_an_unrelated_undo_followed(vie
             await saga.commit()
 
     order = await wait_until_unfinished(views, (await views.app.start(body)).id)
-    assert (await views.run("resume", order.id, "--yes")).code == 0
+    assert (await views.run_on_terminal("resume", order.id)).code == 0
     assert (await get_outcome(order), read_books(order)) == (None, ["pay", "van", "no van", "label"])
 
 
@@ -288,7 +288,7 @@ async def test_reset_does_not_replay_the_failure_of_an_undo(views):
 
     order = await wait_until_unfinished(views, (await views.app.start(body)).id)
     assert (await views.run("retry", order.id, "book_van#1")).code == 0
-    assert (await views.run("resume", order.id, "--yes")).code == 0
+    assert (await views.run_on_terminal("resume", order.id)).code == 0
     assert (await get_outcome(order), read_books(order)) == (None, ["pay", "van", "no van", "label"])
 
 
@@ -308,7 +308,7 @@ async def test_reset_repeats_no_earlier_work(views, before):
     if before != "remote call":
         await get_alert(views, order, "buy_postage#1")
         del BROKEN[order.id]
-        await views.run("reject" if before == "fallback" else "resume", order.id, "--note", "why")
+        await views.run_on_terminal("reject" if before == "fallback" else "resume", order.id, "--note", "why")
     await order.execute_update(RunBody.wait_until_paused)
     await order.terminate(reason="a mistake")
     await views.sweep()
@@ -394,7 +394,7 @@ async def test_reset_keeps_what_timers_and_signals_had_decided(views, work, othe
     await until(is_idle)
     await order.terminate()
     del BROKEN[order.id]
-    result = await views.run("resume", order.id, "--yes")
+    result = await views.run_on_terminal("resume", order.id)
     assert result.code == 0, result
     assert (await get_outcome(order), read_books(order)) == (None, ["pay", *others, "label"])
 
@@ -467,6 +467,31 @@ async def wait_until_unfinished(views, order_id: str):
 async def preview(views, order) -> list[str]:
     result = await views.run("resume", order.id, "--dry-run", "--json")
     return [line for line in json.loads(result.out)["preview"] if line.startswith("WARNING")]
+
+
+@pytest.mark.parametrize("other", ["workflow", "parent"])
+async def test_yes_does_not_resume_a_saga_whose_failure_may_have_been_made_good(views, other):
+    async def credit_after(work) -> None:
+        try:
+            await work
+        finally:
+            await call(grant_credit)
+
+    if other == "parent":
+        BODIES[name := "fulfil-or-credit"] = expire
+        await get_outcome(
+            await views.app.start(lambda: credit_after(workflow.execute_child_workflow(RunBody.run, id=name)))
+        )
+    else:
+        name = (await views.app.start(lambda: credit_after(expire(key="k")))).id
+    order = await wait_until_unfinished(views, name)
+    run = (await order.describe()).run_id
+
+    result = await views.run("resume", order.id, "--yes")
+
+    assert (result.code, (await order.describe()).run_id, "label" in read_books(order)) == (2, run, False)
+    assert (await views.run_on_terminal("resume", order.id)).code == 0
+    assert (await get_outcome(order), "label" in read_books(order)) == (None, True)
 
 
 @pytest.mark.release
@@ -619,7 +644,7 @@ async def test_resume_on_a_retired_version_warns_and_holds_the_all_clear(views):
         await until(lambda: preview(views, order))
         await views.run("resume", "--tool", "buy_postage", "--yes")
         assert await get_outcome(order) == "UndoIncomplete"
-        known, result = len(views.inbox.alerts), await views.run("resume", order.id, "--yes")
+        known, result = len(views.inbox.alerts), await views.run_on_terminal("resume", order.id)
         await until(is_held_back)
         assert (result.code, "post.old" in result.out, count_all_clears()) == (0, True, 0)
         async with serve("old"):

@@ -1,5 +1,6 @@
 """Runs a saga, and compares what the commands, the console, the ledger, alerts and the workflow say about it."""
 
+import asyncio
 import html
 import json
 import re
@@ -45,7 +46,7 @@ from tests.rescind.toy_world import (
     World,
 )
 from tests.support.application import LEDGER_LOGIN
-from tests.support.commands import invoke_async, point_at
+from tests.support.commands import invoke, invoke_async, point_at
 from tests.support.databases import create_database
 from tests.support.forked import CommandResult
 
@@ -94,6 +95,10 @@ class Views:
 
     async def run(self, *words: str) -> CommandResult:
         return await invoke_async(rescind, *words)
+
+    async def run_on_terminal(self, *words: str) -> CommandResult:
+        """Run a command, and answer its question with yes."""
+        return await asyncio.to_thread(invoke, rescind, *words, stdin="y\n", is_terminal=True)
 
     async def sweep(self, **options: Any) -> None:
         await look_once(self.app.client, str(uuid.uuid4()), Sweeping(**options))

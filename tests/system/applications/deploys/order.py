@@ -202,9 +202,9 @@ class Order:
         await self.wait_for_end()
 
     async def try_to_resume(self) -> bool:
-        """Resume with `--yes`. If that shows a changed request and refuses to send it, confirm it at the prompt."""
+        """Resume with `--yes`. If that refuses because of a changed request or a warning, confirm it at the prompt."""
         result = await self.run("resume", self.id, "--yes", codes=None)
-        if result.code == ExitCode.BAD_INPUT and "arguments that have changed" in result.out:
+        if result.code == ExitCode.BAD_INPUT and "Resume on a terminal" in result.err:
             # The command asks a second time if the request changes again.
             result = await self.run("resume", self.id, codes=None, answers="y\ny\n")
         return not result.code
