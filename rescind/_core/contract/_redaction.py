@@ -23,6 +23,9 @@ _PUBLIC_WORD = re.compile(
 _LOCATION = re.compile(r"[~.]*(?:/[a-z0-9_.-]+){2,}/?|[\w.~-]*(?:/[\w.-]+)+\.[a-z]{3,4}|[\w+]+://.*")
 """A path or a URL. A key in Base64 may also have slashes, but it has capitals and no dot."""
 _SHORT_WORD = r"[A-Za-z][a-z]{0,10}"
+_PLAIN_WORDS = re.compile(rf"{_SHORT_WORD}(?:[_.-]{_SHORT_WORD})?")
+_SECRET_KEY_KIND = re.compile(r"API|ACCESS|AUTH|CRYPT|MASTER|PRIVATE|SECRET|SIGN")
+_PUBLIC_NAME_SUFFIXES = ("USER", "USERNAME", "HOST", "DB", "DATABASE")
 _WEBHOOK_PATH = re.compile(r"""https?://[^/\s]+/([^\s,"']+)""")
 _PLAIN_PATH = re.compile(rf"(?:(?:{_SHORT_WORD}|v\d)(?:[/_.-]+|$))*")
 _URL_TOKEN = re.compile(
@@ -68,7 +71,14 @@ def redact_message(text: str) -> str:
 
     Use it only for messages. A request or a result must keep its values, because the compensation needs them.
     """
-    return mask_quoted_passwords(redact_secrets_in_text(text)) if is_rescind_activity.get() else text
+    if not is_rescind_activity.get():
+        return text
+    for name, secret in _list_message_secrets(tuple(os.environ.items())):
+        if _PLAIN_WORDS.fullmatch(secret):
+            text = re.sub(rf"(?<!\w){re.escape(secret)}(?!\w)", f"[{name.upper()}]", text)
+        else:
+            text = text.replace(secret, f"[{name.upper()}]")
+    return mask_quoted_passwords(text)
 
 
 def mask_quoted_passwords(text: str) -> str:
@@ -89,6 +99,32 @@ def _list_secrets(environment: tuple[tuple[str, str], ...]) -> Sequence[tuple[st
     """Return each secret after its variable's name. The longest comes first, because it may contain a shorter one."""
     secrets = dict.fromkeys((name, form) for name, value in environment for form in _iter_forms(name, value))
     return sorted(secrets, key=lambda secret: -len(secret[1]))
+
+
+@functools.lru_cache(maxsize=1)
+def _list_message_secrets(environment: tuple[tuple[str, str], ...]) -> Sequence[tuple[str, str]]:
+    """Return the secrets without the ordinary words, which a provider's error can contain by coincidence.
+
+    A classifier or a workflow may read the message, so masking such a word could change how a saga ends.
+    """
+    secrets = _list_secrets(environment)
+    return [(name, secret) for name, secret in secrets if not _is_ordinary_word(name, secret, environment)]
+
+
+def _is_ordinary_word(name: str, secret: str, environment: tuple[tuple[str, str], ...]) -> bool:
+    """Return whether plain words name something, as in `ROUTING_KEY=payments`, or are a password that hides nothing.
+
+    Such a password is part of its variable's name, or is also a login, a host or a database in a DSN.
+    """
+    if not _PLAIN_WORDS.fullmatch(secret):
+        return False
+    if name.upper().endswith(("KEY", "KEYS")) and not _SECRET_KEY_KIND.search(name.upper()):
+        return True
+    public_part = re.compile(rf"(?://|@|/|\b(?:user|host|dbname)=){re.escape(secret)}(?![\w@-])")
+    return secret.upper() in name.upper() or any(
+        public_part.search(value) or (value == secret and other.upper().endswith(_PUBLIC_NAME_SUFFIXES))
+        for other, value in environment
+    )
 
 
 def _iter_forms(name: str, value: str) -> Iterator[str]:

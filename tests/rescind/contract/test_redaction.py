@@ -6,7 +6,13 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from pydantic import JsonValue
 
-from rescind._core.contract._redaction import has_redaction_marker, mask_quoted_passwords, redact_secrets
+from rescind._core.contract._redaction import (
+    has_redaction_marker,
+    is_rescind_activity,
+    mask_quoted_passwords,
+    redact_message,
+    redact_secrets,
+)
 from rescind.evidence._url_passwords import mask_url_password
 from rescind.mcp._records import is_credential
 
@@ -155,3 +161,24 @@ def test_secret_is_recognized_by_a_word_of_its_name_or_its_place_in_a_url(
 def test_harmless_setting_stays_readable(monkeypatch: pytest.MonkeyPatch, name: str, value: str) -> None:
     monkeypatch.setenv(name, value)
     assert mask_quoted_passwords(str(redact_secrets(value))) == value
+
+
+@pytest.mark.parametrize(
+    ("settings", "message", "masked"),
+    [
+        ({"ROUTING_KEY": "payments"}, "payments_not_allowed: no payments today", None),
+        ({"PARTITION_KEY": "customer_id"}, "unknown customer_id 7", None),
+        ({"POSTGRES_PASSWORD": "postgres", "BROKER_PASSWORD": "password"}, "postgres: wrong password", None),
+        ({"SHOP_URL": "postgresql://payments:payments@db/shop"}, "no payments today", None),
+        ({"SHOP_USER": "payments", "SHOP_PASSWORD": "payments"}, "no payments today", None),
+        ({"DB_PASS": "sunshine"}, "sunshine_tours refused 'sunshine'", "sunshine_tours refused '[DB_PASS]'"),
+        ({"SHOP_URL": "postgresql://app:sunshine@db/shop"}, "refused 'sunshine'", "refused '[SHOP_URL]'"),
+        ({"SIGNING_KEY": "sunshine"}, "refused 'sunshine'", "refused '[SIGNING_KEY]'"),
+        ({"ROUTING_KEY": "0f3a9c1d77be4410"}, "key_0f3a9c1d77be4410", "key_[ROUTING_KEY]"),
+    ],
+)
+def test_error_keeps_the_ordinary_words_that_a_program_may_read(monkeypatch, settings, message, masked):
+    for name, value in settings.items():
+        monkeypatch.setenv(name, value)
+    with is_rescind_activity.set(True):
+        assert redact_message(message) == (masked or message)
