@@ -10,6 +10,8 @@ from rescind.cli._app import app
 
 def run_json_command(*arguments: str, **options: Any) -> dict[str, Any]:
     """Run a `rescind` command in this process, and return its exit code and the paths of its JSON fields."""
+    if arguments[0] in ("keep", "resume"):  # the snapshots are filed under commands that had no `--yes`
+        arguments = (*arguments, "--yes")
     result = CliRunner().invoke(app, arguments, **options)
     assert result.stdout, (result.exception, result.output)
     exit_code = getattr(result.exception, "code", result.exit_code)
