@@ -53,11 +53,14 @@ class RetryTarget:
         """Whether its undo was refused, and `includes_refused` therefore decides whether it is retried."""
         effect = self.effect
         is_final = effect.how is UnresolvedReason.FINAL
-        return is_final and not (effect.has_unknown_undo or effect.hold or effect.waits_for_pivot)
+        has_other_obstacle = effect.has_unknown_undo or effect.hold or effect.waits_for_pivot
+        return is_final and not (has_other_obstacle or effect.is_being_retried)
 
     @property
     def skipped_for(self) -> str | None:
         """Why the step is left alone, or None."""
+        if self.effect.is_being_retried:
+            return "another retry is in progress"
         if may_be_undone_already(self.effect):
             return "its compensation got no answer and may have worked, so it needs a decision of its own"
         return "its undo was refused" if self.is_refused and not self.includes_refused else None
@@ -80,7 +83,7 @@ async def list_retry_targets(
     search = SagaSearch(ledger)
     targets = list[RetryTarget]()
     for saga in await search.describe(await search.list_unresolved_ids(f"{namespace_id}/", tool)):
-        unresolved = await ledger.open_effects(saga.id, _MAX_STEPS_PER_SAGA)
+        unresolved = await ledger.open_effects(saga.id, _MAX_STEPS_PER_SAGA, with_retried=True)
         # A step that has failed past the pivot has no undo or lookup to repeat.
         effects = [effect for effect in unresolved.effects if not effect.has_failed] if unresolved else []
         targets += [
@@ -181,6 +184,10 @@ class BulkRetry(BulkRun[RetryTarget]):
         if view is None or state is None:
             return BulkResult(target, "unresolved", "The ledger no longer has this saga.")
         self._views[asyncio.current_task()] = view
+        if is_unrepeated(view, target.step):
+            return BulkResult(
+                target, "unresolved", "its undo was not repeated, so it needs a decision of its own"
+            )
         if state not in OUTSTANDING_STATES:
             return BulkResult(target, "cleared", f"already {state.value}")
         if not state.is_unresolved:
@@ -208,6 +215,6 @@ class BulkRetry(BulkRun[RetryTarget]):
 
     async def _read_again(self, target: RetryTarget) -> RetryTarget:
         """Return the step as it is now, because an automatic retry may have run since the preview."""
-        saga = await self._ledger.open_effects(target.saga, _MAX_STEPS_PER_SAGA)
+        saga = await self._ledger.open_effects(target.saga, _MAX_STEPS_PER_SAGA, with_retried=True)
         effects = (effect for effect in (saga.effects if saga else ()) if effect.key == target.effect.key)
         return replace(target, effect=next(effects, target.effect))

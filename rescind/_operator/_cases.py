@@ -17,6 +17,7 @@ from temporalio.service import RPCError
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._search import SagaSearch
 from rescind._core.protocol._formatting import format_command
+from rescind._core.protocol._payloads import GENERIC_SETTLE_ACTIVITY
 from rescind._operator._connection import ServerConnector, fetch_namespace_id
 from rescind._operator._errors import Stopped
 from rescind.ledger import Ledger
@@ -56,7 +57,8 @@ _BULK_VERBS: dict[CaseKind, str] = {
 class OpenCase:
     """Something that needs an operator. `step` is empty for a stall, and `tool` if none is at fault.
 
-    `deadline` is when its wait or hold expires, and `started` is when its saga began.
+    `deadline` is when its wait or hold expires, and `started` is when its saga began. A step that `is_being_retried`
+    keeps the kind that it had before. `settle_activity` is recorded for a step in doubt.
     """
 
     saga: str
@@ -66,6 +68,13 @@ class OpenCase:
     since: datetime
     deadline: datetime | None
     started: datetime
+    is_being_retried: bool = False
+    settle_activity: str | None = None
+
+    @property
+    def lacks_lookup(self) -> bool:
+        """Whether the step is in doubt and ran without a lookup, so that only an operator can settle it."""
+        return self.settle_activity == GENERIC_SETTLE_ACTIVITY
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +99,14 @@ class CaseGroup:
     @property
     def verb(self) -> str | None:
         """The command that takes `--tool` for these cases, or None if each needs a decision of its own."""
-        return _BULK_VERBS.get(self.kind) if self.tool else None
+        if not self.tool or all(case.lacks_lookup for case in self.cases):
+            return None
+        return _BULK_VERBS.get(self.kind)
+
+    @property
+    def retried_count(self) -> int:
+        """How many of the steps are being retried."""
+        return sum(case.is_being_retried for case in self.cases)
 
     def format_preview_command(self, command: str) -> str | None:
         """Return the command that previews the bulk action, if there is one."""

@@ -106,7 +106,10 @@ class _Listing:
             tool = f"{format_tool_name(group.tool)}: " if group.tool else ""
             deadline = f", next deadline {_format_time(group.deadline)}" if group.deadline else ""
             place = self._format_namespace(group.namespace_id)
-            console.print(Text(f"{len(group.cases):>6,}  {tool}{group.label}{place}, oldest {age}{deadline}"))
+            retried = f", {group.retried_count:,} being retried" if group.retried_count else ""
+            console.print(
+                Text(f"{len(group.cases):>6,}  {tool}{group.label}{place}{retried}, oldest {age}{deadline}")
+            )
             program = self.namespaces.direct_command(group.namespace_id, self.command)
             if len(group.cases) > 1 and (preview := group.format_preview_command(program)):
                 previews[preview] = None
@@ -232,6 +235,7 @@ class _Listing:
             "to_do": advise_on_step(saga, effect).text,
             "has_failed": effect.has_failed,
             "is_unrepeated": effect.is_unrepeated,
+            "is_being_retried": effect.is_being_retried,
             "hold": effect.hold.model_dump(mode="json") if effect.hold else None,
             "expires": case.deadline.isoformat() if case and case.deadline else None,
         }

@@ -83,6 +83,7 @@ class OpenEffect:
         can_hold_forward: An operator can hold the step in order to do its work.
         has_expired_hold: Such a hold has expired, so the operator may have done that work.
         has_unknown_undo: A call of the compensation may have taken effect without returning.
+        is_being_retried: Its undo is due or running again. `state` and `how` are those from before that retry.
     """
 
     key: str
@@ -116,6 +117,7 @@ class OpenEffect:
     has_expired_hold: bool = False
     is_handed_over: bool = False
     has_unknown_undo: bool = False
+    is_being_retried: bool = False
 
     @property
     def remains(self) -> Remains:
@@ -285,14 +287,19 @@ class UnresolvedCalls(LedgerConnection):
     """Lists unresolved steps and records operator decisions."""
 
     async def open_effects(
-        self, saga: str, limit: int = 100, *, with_disputed: bool = False
+        self, saga: str, limit: int = 100, *, with_disputed: bool = False, with_retried: bool = False
     ) -> OpenSaga | None:
         """Return a saga's stuck and in-doubt effects, or None if the saga does not exist.
 
         `with_disputed` adds the closed ones that accept a decision: disputed steps and unrepeated undos.
+        `with_retried` adds those whose retry is in progress.
         """
-        options = JsonDocument({"with_disputed": True, "with_unrepeated": True} if with_disputed else {})
-        return await self._call_for_value(OpenSaga | None, "open_effects", saga, limit, options)
+        options: dict[str, JsonValue] = (
+            {"with_disputed": True, "with_unrepeated": True} if with_disputed else {}
+        )
+        if with_retried:
+            options["with_retried"] = True
+        return await self._call_for_value(OpenSaga | None, "open_effects", saga, limit, JsonDocument(options))
 
     async def desk(self, prefix: str = "", limit: int = 100) -> list[OpenSaga]:
         """Return the sagas with steps for an operator whose ID starts with `prefix`, oldest first."""

@@ -110,6 +110,36 @@ class SagaSearch:
         sagas = await self._call(list[LabeledSaga], "find_sagas", *arguments, limit)
         return [await self._unpack_reference(saga) for saga in sagas]
 
+    async def browse(
+        self,
+        wanted: SagaFilter,
+        limit: int,
+        *,
+        after: tuple[datetime, str] | None,
+        among: int,
+        with_closed_cases: bool,
+    ) -> list[LabeledSaga]:
+        """Return what `find` returns, and also the sagas whose ID has the text of the wanted reference.
+
+        Args:
+            wanted: The conditions.
+            limit: The size of a page.
+            after: As for `find`.
+            among: How many IDs that start with the text are tested, and how many sagas that meet the other conditions.
+            with_closed_cases: Whether a saga with a disputed step or an unrepeated undo matches in any status.
+        """
+        arguments = wanted.build_arguments(self._encryption, after)
+        sagas = await self._call(
+            list[LabeledSaga],
+            "browse_sagas",
+            *arguments,
+            limit,
+            wanted.reference or None,
+            among,
+            with_closed_cases,
+        )
+        return [await self._unpack_reference(saga) for saga in sagas]
+
     async def describe(self, ids: Sequence[str]) -> list[LabeledSaga]:
         """Return the sagas with these ledger IDs, in the same order."""
         sagas = await self._call(list[LabeledSaga], "describe_sagas", list(ids))

@@ -6,6 +6,8 @@ create or replace function list_cases() returns jsonb language sql stable as $$
     with listed as (
         select e from effect as e where stage = 'unresolved'
         union all
+        select e from effect as e where key = any (array(select key from retried_undo))
+        union all
         select e from effect as e where stage = 'residue' and facts ? 'is_disputed'
         union all
         select e from effect as e where key = any (array(select key from unrepeated_undo)) and is_unrepeated(e)
@@ -22,32 +24,36 @@ create or replace function list_cases() returns jsonb language sql stable as $$
                  when is_disputed(e) then 'disputed'
                  when is_unrepeated(e) then 'unrepeated'
                  when (e).stage = 'unresolved' then (e).state
+                 when retried.key is not null then retried.listed_state
                  when (e).state = 'applied' then 'incomplete'
                  when g.key is null and (select kind from stall where saga = (e).saga) = 'unfinished' then 'unfinished'
                  else 'failed' end as kind,
-            coalesce(case when (e).stage in ('unresolved', 'residue') then (
+            coalesce(case when (e).stage in ('unresolved', 'residue') or retried.key is not null then (
                 select min(at) from journal
                 where saga = (e).saga and body ->> 'key' = (e).key and body #>> '{effect,state}' in ('stuck', 'in_doubt')) end,
                 (find_change(e, 'state')).at) as since,
-            least(g.until, (current_hold(e) ->> 'until')::timestamptz) as deadline
-        from listed left join lateral (
+            least(g.until, (current_hold(e) ->> 'until')::timestamptz) as deadline,
+            retried.key is not null as is_being_retried,
+            case when (e).state = 'in_doubt' then origin_of(e) #>> '{undo,settle}' end as settle_activity
+        from listed left join retried_undo as retried on retried.key = (e).key left join lateral (
             select * from gate where key = (e).key offset 0) as g on g.state = 'waiting' and g.until > now()
     ), cases as (
         select * from steps
         union all
-        select saga, substr(key, length(saga) - strpos(saga, '/') + 2), coalesce(tool, shown ->> 'tool'), 'approval', asked, until
+        select saga, substr(key, length(saga) - strpos(saga, '/') + 2), coalesce(tool, shown ->> 'tool'), 'approval', asked, until,
+            false, null
         from pending_gates('') as g where (select is_failed(effect) from effect where key = g.key) is not true
         union all
         select saga, '',
             (select tool from effect where saga = stall.saga and state in ('intended', 'undoing') order by seq desc limit 1),
-            case kind when 'unfinished' then kind else 'stalled' end, since, null
+            case kind when 'unfinished' then kind else 'stalled' end, since, null, false, null
         from stall
         where saga = any (array(select saga from stall except select saga from steps where kind = 'unfinished'))
           and is_current_stall(stall))
     select jsonb_build_object('cases', array(
         select jsonb_build_object(
             'saga', saga, 'step', step, 'tool', coalesce(tool, ''), 'kind', kind, 'since', coalesce(since, started),
-            'deadline', deadline, 'started', started)
+            'deadline', deadline, 'started', started, 'is_being_retried', is_being_retried, 'settle_activity', settle_activity)
         from cases, lateral (select started from saga where id = cases.saga offset 0) as s order by since, saga, step))
 $$;
 

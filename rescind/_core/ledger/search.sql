@@ -102,43 +102,56 @@ begin
         order by place));
 end $$;
 
+-- The newest of the sagas `ids` that meet the conditions of `find_saga_ids`. Each is tested, so they must be few.
+create or replace function filter_saga_ids(
+    ids text[], statuses text[], type_name text, tool_name text, reference_keys text[], since timestamptz,
+    last_started timestamptz, last_id text, row_limit int
+) returns text[] language plpgsql stable as $$
+begin
+    return array(
+        with chosen as materialized (  -- otherwise the planner reads all sagas in the order of their start
+            select s from saga as s where s.id = any (ids))
+        select (s).id from (
+            select s from chosen
+            where (s).started between since and last_started and ((s).started < last_started or (s).id < last_id)
+            order by (s).started desc, (s).id desc
+            offset 0  -- sorts first, so that the tests below stop at a full page
+        ) as newest_first
+        where (reference_keys is null or reference_keys_of(s) && reference_keys)
+          and (type_name is null or workflow_type_of(s) = type_name)
+          and (tool_name is null or (select true from effect where saga = (s).id and tool = tool_name limit 1)
+              or tool_name = any (asked_tools((s).id)))
+          and (statuses is null or saga_status(s) = any (statuses))
+        limit row_limit);
+end $$;
+
 -- The newest sagas that started from `since` and before the position (`last_started`, `last_id`). Null matches any value.
-create or replace function find_sagas(
+create or replace function find_saga_ids(
     statuses text[], type_name text, tool_name text, reference_keys text[], since timestamptz,
     last_started timestamptz, last_id text, row_limit int
-) returns jsonb language plpgsql stable as $$
+) returns text[] language plpgsql stable as $$
 declare
     terms bigint[] := coalesce(
         (select array_agg(index_key('reference:' || digest)) from unnest(reference_keys) as digest),
         array[index_key(coalesce('tool:' || tool_name, 'all'))]);
+    live text[];
 begin
     if num_nonnulls(statuses, type_name, tool_name, reference_keys) = 0 then
-        return describe_sagas(array(
+        return array(
             select id from saga where started between since and last_started and (started < last_started or id < last_id)
-            order by started desc, id desc limit row_limit));
+            order by started desc, id desc limit row_limit);
     end if;
-    return describe_sagas(array(
-        with live as materialized (  -- otherwise the planner reads all sagas in the order of their start
-            select s from saga as s where s.id = any (array(
-                select id from saga where state in ('open', 'sealed', 'unwinding')
-                union all select id from saga where part <> '{}'
-                union all select saga from effect where stage = 'unresolved'
-                union all (
-                    select saga from gate where state = 'waiting' and key like '%/undo' and key = undo_approval_key(saga)
-                    order by key))))
+    live := array(
+        select id from saga where state in ('open', 'sealed', 'unwinding')
+        union all select id from saga where part <> '{}'
+        union all select saga from effect where stage = 'unresolved'
+        union all (
+            select saga from gate where state = 'waiting' and key like '%/undo' and key = undo_approval_key(saga)
+            order by key));
+    live := filter_saga_ids(live, statuses, type_name, tool_name, reference_keys, since, last_started, last_id, row_limit);
+    return array(
         select id from (
-            (select (s).id, (s).started from (
-                select s from live
-                where (s).started between since and last_started and ((s).started < last_started or (s).id < last_id)
-                order by (s).started desc, (s).id desc
-                offset 0  -- sorts first, so that the tests below stop at a full page
-             ) as newest_first
-             where (reference_keys is null or reference_keys_of(s) && reference_keys)
-               and (type_name is null or workflow_type_of(s) = type_name)
-               and (tool_name is null or (select true from effect where saga = (s).id and tool = tool_name limit 1)
-                   or tool_name = any (asked_tools((s).id)))
-               and (statuses is null or saga_status(s) = any (statuses))
-             limit row_limit)
+            select id, started from saga where id = any (live)
             union
             select page.*
             from unnest(terms) as wanted, list_kinds(wanted, index_key(type_name)) as kind, lateral (
@@ -149,7 +162,43 @@ begin
                       select true from saga_index where saga = i.saga and term = index_key('tool:' || tool_name)))
                 order by i.started desc, i.saga desc limit row_limit) as page
             where statuses is null or kind.status = any (statuses)
-        ) as matches order by started desc, id desc limit row_limit));
+        ) as matches order by started desc, id desc limit row_limit);
+end $$;
+
+create or replace function find_sagas(
+    statuses text[], type_name text, tool_name text, reference_keys text[], since timestamptz,
+    last_started timestamptz, last_id text, row_limit int
+) returns jsonb language sql stable as $$
+    select describe_sagas(find_saga_ids(statuses, type_name, tool_name, reference_keys, since, last_started, last_id, row_limit))
+$$;
+
+-- Like `find_sagas`, for the console. If `id_text` is given, an ID that has it counts like a matching reference. No index
+-- serves that together with a filter, so this tests `scan_limit` IDs that start with the text, and as many of the newest
+-- sagas that meet the filter. With `with_closed_cases`, a disputed step or an unrepeated undo counts like one of the
+-- `statuses`.
+create or replace function browse_sagas(
+    statuses text[], type_name text, tool_name text, reference_keys text[], since timestamptz,
+    last_started timestamptz, last_id text, row_limit int, id_text text, scan_limit int, with_closed_cases boolean
+) returns jsonb language plpgsql stable as $$
+declare
+    matches text[] := find_saga_ids(statuses, type_name, tool_name, reference_keys, since, last_started, last_id, row_limit);
+    closed_cases text[];
+begin
+    if id_text is not null then
+        matches := matches || filter_saga_ids(
+            list_prefixed_ids(id_text, '', scan_limit), statuses, type_name, tool_name, null, since, last_started, last_id, row_limit);
+        matches := matches || array(
+            select id from unnest(find_saga_ids(statuses, type_name, tool_name, null, since, last_started, last_id, scan_limit)) as id
+            where id_contains(id, id_text) limit row_limit);
+    end if;
+    if with_closed_cases then
+        closed_cases := array(
+            select id from saga as s
+            where id = any (array(select list_closed_cases()))
+              and (reference_keys is null or reference_keys_of(s) && reference_keys or id_contains(id, id_text)));
+        matches := matches || filter_saga_ids(closed_cases, null, type_name, tool_name, null, since, last_started, last_id, row_limit);
+    end if;
+    return describe_sagas(filter_saga_ids(matches, null, null, null, null, since, last_started, last_id, row_limit));
 end $$;
 
 -- The tools of running workers, unresolved steps and recent sagas, and those in `wanted` that any saga has used.
@@ -167,14 +216,14 @@ $$;
 create or replace function count_unresolved(prefix text) returns jsonb language sql stable as $$
     select jsonb_build_object('tools', coalesce(jsonb_agg(found order by steps desc, tool), '[]'))
     from (
-        select tool, count(*) as steps, count(distinct saga) as sagas from effect
-        where stage = 'unresolved' and starts_with(saga, prefix) and tool <> '' group by tool) as found
+        select tool, count(*) as steps, count(distinct saga) as sagas from list_unresolved_steps()
+        where starts_with(saga, prefix) and tool <> '' group by tool) as found
 $$;
 
 -- The sagas in which a tool has unresolved steps, newest first.
 create or replace function list_unresolved_ids(prefix text, tool_name text) returns jsonb language sql stable as $$
     select jsonb_build_object('ids', array(
         select id from saga where id = any (array(
-            select saga from effect where stage = 'unresolved' and starts_with(saga, prefix) and tool = tool_name))
+            select saga from list_unresolved_steps() where starts_with(saga, prefix) and tool = tool_name))
         order by started desc, id desc))
 $$;

@@ -21,7 +21,7 @@ begin
             'has_neighbour', 'record_lookup_failure', 'newest_sagas', 'list_saga_ids', 'match_sagas', 'find_purged',
             'list_workflow_sagas', 'list_workflow_effects', 'find_later_saga', 'find_unfinished_sibling', 'pending_gates',
             'list_namesakes', 'gates', 'desk', 'list_summaries', 'read_gauges', 'export_page', 'is_only_saga', 'missing',
-            'standing_pivot', 'list_later_steps')
+            'standing_pivot', 'list_later_steps', 'browse_sagas')
     loop
         execute format(
             'alter function %s set plan_cache_mode = force_generic_plan set enable_seqscan = off'

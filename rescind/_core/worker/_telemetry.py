@@ -47,7 +47,7 @@ GAUGES = {
     "sagas_unwinding": "Sagas that are not fully undone yet",
     "sagas_stalled": "Sagas that the sweeper found unable to make progress",
     "sagas_waiting_past_pivot": "Sagas past their pivot that wait for an operator",
-    "steps_stuck": "Steps that could not be undone",
+    "steps_stuck": "Steps that could not be undone, including those that are being retried",
     "steps_in_doubt": "Steps whose outcome is unknown",
     "unresolved_oldest_seconds": "Age of the oldest stuck or in-doubt step",
     "approvals_pending": "Approval requests without a decision",
