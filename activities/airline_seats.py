@@ -24,11 +24,11 @@ class BookFlight(Request):
 
 
 class FlightBooking(Result):
-    """A flight booking. The price is in the currency's smallest unit."""
+    """A flight booking."""
 
     booking: str
     flight: str
-    price: int
+    price: Annotated[int, Field(description="It is in the currency's smallest unit, such as cents.")]
     currency: str
 
 

@@ -29,11 +29,11 @@ class BookRoom(Request):
 
 
 class RoomBooking(Result):
-    """A hotel booking. The price is in the currency's smallest unit."""
+    """A hotel booking."""
 
     booking: str
     hotel: str
-    price: int
+    price: Annotated[int, Field(description="It is in the currency's smallest unit, such as cents.")]
     currency: str
 
 

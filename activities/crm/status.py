@@ -4,7 +4,7 @@ from datetime import timedelta
 from typing import Annotated
 from urllib.parse import quote
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import BaseModel, ConfigDict, Field, JsonValue
 from temporalio import activity
 
 from activities._http import Unreadable, get_uncached, identify_by_url, send_request
@@ -137,17 +137,20 @@ async def find_status(call: Call[SetStatus]) -> Applied[OrderStatus] | Absent | 
     order = await _fetch_order(call.request.order)
     if order is None:
         raise Unreadable(f"the CRM does not find the order {call.request.order!r}, which this step has read")
+    # The preview of an undo shows somebody else's status as a conflict.
+    is_foreign = order.status not in (call.request.status, before.status)
+    observed: dict[str, JsonValue] | None = {"status": order.status} if is_foreign else None
     if order.reference == call.key:
-        return Applied(
-            result=OrderStatus(order=call.request.order, status=call.request.status, was=before.status)
-        )
+        result = OrderStatus(order=call.request.order, status=call.request.status, was=before.status)
+        return Applied(result=result, observed=observed)
     if order.tag == before.version or order.reference == before.reference:
-        return Absent()
+        return Absent(observed=observed)
     return Unknown(
+        observed=observed,
         why=(
             f"the status of the order {call.request.order!r} was overwritten with the reference {order.reference!r}, "
             f"so it is unknown whether the call {call.key!r} set it first"
-        )
+        ),
     )
 
 

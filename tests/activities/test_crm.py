@@ -73,6 +73,16 @@ async def test_undo_after_external_status_change_raises_conflict(sandbox: FakePr
         assert isinstance(await ledger.run_async(find_status, call), Unknown)
 
 
+@pytest.mark.parametrize(("status", "observed"), [("shipped", {"status": "shipped"}), ("pending", None)])
+async def test_lookup_shows_the_preview_a_status_that_would_conflict(
+    sandbox: FakeProviders, status: str, observed: dict | None
+) -> None:
+    ledger, call = await set_on(sandbox)
+    await ledger.run_async(set_status, call)
+    await sandbox.change_order(call.request.order, status, None)
+    assert (await ledger.run_async(find_status, call)).observed == observed
+
+
 async def test_conditional_write_after_stale_read_leaves_status_unchanged(sandbox: FakeProviders) -> None:
     """The conditional write is not taken, nothing of theirs is lost, and the next attempt looks again."""
     ledger, call = await set_on(sandbox)

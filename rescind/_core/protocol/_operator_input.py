@@ -124,11 +124,15 @@ def format_hold_refusal(step: str, hold: Hold) -> str:
 
 
 class ResultField(FrozenModel):
-    """A field of the result that an operator can confirm. `name` is empty if the result is a single value."""
+    """A field of the result that an operator can confirm. `name` is empty if the result is a single value.
+
+    `description` is that of the field's schema, and may give its unit.
+    """
 
     name: str
     type: str
     is_required: bool = True
+    description: str = ""
 
 
 def returns_nothing(fields: Sequence[ResultField]) -> bool:

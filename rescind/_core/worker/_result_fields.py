@@ -5,11 +5,13 @@ from typing import Any
 
 from rescind._core.adapters._signature import get_wrapped_type, is_wrapped_result
 from rescind._core.adapters._undo_arguments import can_hold
+from rescind._core.contract._errors import truncate_text
 from rescind._core.contract._models import Result
 from rescind._core.contract._tool import AnyTool
 from rescind._core.protocol._operator_input import ResultField
 
 _MAX_FIELDS = 30
+_MAX_DESCRIPTION_CHARS = 200
 
 
 def list_result_fields(tool: AnyTool) -> list[ResultField]:
@@ -32,6 +34,7 @@ def list_result_fields(tool: AnyTool) -> list[ResultField]:
             name=name,
             type=_follow_references(member, root).get("type", "JSON"),
             is_required=name in schema.get("required", ()),
+            description=truncate_text(member.get("description", ""), _MAX_DESCRIPTION_CHARS),
         )
         for name, member in schema["properties"].items()
         if name not in ignored

@@ -103,7 +103,7 @@ class SentUnproven(Exception):
 
 SEND_EMAIL: Tool[SendEmail, Email] = Tool(
     name="email.send",
-    description="Send an email. The undo sends a correction. With on_undo set to `leave`, it cannot be undone.",
+    description="Send an email. It stays with its recipient, so the undo sends a correction.",
     forward=send_email,
     compensate=correct_email,
     system=identify_mail_server,
