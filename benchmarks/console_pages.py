@@ -13,6 +13,7 @@ from psycopg.conninfo import make_conninfo
 
 from benchmarks.retention import run_saga
 from rescind._core.ledger._results import EffectAddress
+from rescind._operator._errors import ExitCode, Stopped
 from rescind.console._app import create_app
 from rescind.console._backend import Backend
 from rescind.console._config import ConsoleConfig
@@ -98,6 +99,8 @@ def list_pages(dsn: str, count: int) -> dict[str, tuple[str, str]]:
         "Search that matches one": (f"/sagas?q=order-{count}", f"order-{count}<"),
         "Search within recent IDs": (f"/sagas?q=der-{count}", f"order-{count}<"),
         "Search that matches none": ("/sagas?q=missing", "No sagas"),
+        "Search with a status": ("/sagas?q=order-&status=undone", f"order-{count - 10}<"),
+        "Search among the open": ("/sagas?q=aiting&scope=unfinished", "waiting-0"),
         "Finished saga": (build_url("/saga", id=middle), "step#2"),
         "Saga by workflow ID": (f"/saga?id=order-{count // 2}", "step#2"),
         "Saga with an approval and a lock": ("/saga?id=ns/waiting-0/run", "mailbox/0"),
@@ -106,8 +109,8 @@ def list_pages(dsn: str, count: int) -> dict[str, tuple[str, str]]:
 
 
 async def refuse_connection() -> NoReturn:
-    """Stand in for Temporal, which these pages must not need."""
-    raise SystemExit("A page connected to Temporal.")
+    """Stand in for a Temporal server that is down. The page of a running saga asks it, but works without it."""
+    raise Stopped("Temporal is not part of this benchmark.", ExitCode.UNREACHABLE)
 
 
 async def time_page(client: httpx.AsyncClient, path: str, expected: str) -> float:
