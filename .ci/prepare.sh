@@ -17,6 +17,7 @@ install_packages() {
   command -v make >/dev/null || missing+=(make)
   command -v dockerd >/dev/null || missing+=(docker.io)
   command -v chromium >/dev/null || missing+=(chromium fonts-noto-color-emoji)
+  [ -x /usr/sbin/nginx ] || missing+=(nginx-light)
   command -v docker-compose >/dev/null || missing+=(docker-compose)
   [ -x /usr/bin/busybox ] || [ -x /bin/busybox ] || missing+=(busybox-static)
   compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || missing+=(postgresql)

@@ -60,7 +60,9 @@ def suggest_commands(
     verbs = list_suggested_verbs(effect)
     if "retry" in verbs and not effect.is_unrepeated:
         verbs = ("hold", *verbs)
-    if preferred and (preferred in verbs or (preferred == "retry" and _can_repeat_lookup(effect))):
+    if effect.is_being_retried:  # no other decision is accepted until the attempt has ended
+        verbs = ("hold",)
+    elif preferred and (preferred in verbs or (preferred == "retry" and _can_repeat_lookup(effect))):
         verbs = (preferred,)
     release = [format_command(command, "hold", *target, options=("--for", "0"))] if effect.hold else []
     return [*(format_step_command(command, verb, *target, effect.result_fields) for verb in verbs), *release]
@@ -81,13 +83,13 @@ def format_step_command(
     return format_command(command, verb, saga, step, options=options)
 
 
-def parse_result_option(text: str | None, label: str = "--result") -> JsonValue:
+def parse_result_option(text: str | None) -> JsonValue:
     """Parse the result of a `confirm`, or raise `Stopped`."""
     try:
         return None if text is None else parse_document(text, is_json=True).plain
     except Unreadable as error:
         raise Stopped(
-            f"Invalid {label}: {error}. Nothing was sent. Replace each placeholder in capitals with the "
+            f"Invalid --result: {error}. Nothing was sent. Replace each placeholder in capitals with the "
             "provider's value, and put double quotes around text.",
             ExitCode.BAD_INPUT,
         ) from None

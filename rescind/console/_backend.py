@@ -5,6 +5,7 @@ from contextlib import AsyncExitStack
 
 from rescind._operator._cases import Namespaces
 from rescind._operator._connection import Server, ServerConnector
+from rescind.console._submissions import Submissions
 from rescind.ledger import Ledger
 
 _LEDGER_CONNECTIONS = 4
@@ -17,6 +18,7 @@ class Backend:
         self.dsn = dsn
         self.namespace = namespace
         self.namespaces = Namespaces()
+        self.submissions = Submissions()
         self._connect = connect
         self._server: Server | None = None
         self._ledger = Ledger(dsn, connections=_LEDGER_CONNECTIONS)

@@ -1,20 +1,19 @@
 """Previews and runs a retry or a resume for a tool, a row of the start page or a selection from that row."""
 
-import asyncio
 import hashlib
-import logging
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from contextlib import aclosing
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime
+from functools import partial
+from itertools import batched
 from typing import Literal
 
-from pydantic import AwareDatetime, BaseModel, Field
+from pydantic import BaseModel, Field
 from starlette.exceptions import HTTPException
 from starlette.responses import Response, StreamingResponse
 
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._report import strip_namespace
+from rescind._core.ledger._search import LabeledSaga, SagaSearch
 from rescind._core.protocol._operator_input import OperatorName, OperatorNote
 from rescind._operator._bulk_resume import BulkResume, ResumeTarget, list_resume_targets
 from rescind._operator._bulk_retry import (
@@ -29,17 +28,24 @@ from rescind._operator._bulk_run import BulkResult, BulkRun, BulkTarget
 from rescind._operator._cases import CaseKind, compute_case_id, format_count, list_cases
 from rescind._operator._connection import Server, fetch_namespace_id
 from rescind._operator._tool_names import resolve_ledger_tool
+from rescind.console._bulk_progress import BulkProgress
 from rescind.console._drafts import Draft
-from rescind.console._guards import read_form
-from rescind.console._rendering import TEMPLATES, build_url
+from rescind.console._guards import check_csrf_token, read_form
+from rescind.console._previewed_steps import (
+    MAX_BULK_FORM_BYTES,
+    MAX_PREVIEWED_STEPS,
+    PreviewedStep,
+    pack_steps,
+    unpack_steps,
+)
+from rescind.console._rendering import build_url
 from rescind.console._visit import Visit
 from rescind.ledger import Ledger
 
-_LOG = logging.getLogger(__name__)
-
-_KEEP_ALIVE_SECONDS = 10.0
-_RESULTS_MARKER = b"<!-- results -->"
 _MAX_ERRORS = 5
+_SAGAS_PER_READ = 500
+_CHANGED = "Skipped, because it has changed since the preview."
+_NO_LONGER_OPEN = "Not sent, because it no longer needs an operator."
 
 
 class _Scope(BaseModel):
@@ -56,15 +62,19 @@ class _Scope(BaseModel):
 
 
 class _BulkForm(_Scope):
-    """`until` is when the last step of the preview became unresolved. Later steps are left alone.
+    """`steps` has the packed list of the preview."""
 
-    `changes` is the digest of the changed requests that the preview has shown, if any.
-    """
-
-    until: AwareDatetime
-    changes: str | None = None
+    steps: str
     who: OperatorName
     note: OperatorNote | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class _ChangedStep:
+    saga: str
+    reference: str | None
+    step: str
+    error: None = None
 
 
 @dataclass(frozen=True)
@@ -74,7 +84,7 @@ class _BulkPages[TargetT: BulkTarget]:
     verb: Literal["retry", "resume"]
     list_targets: Callable[[Server, Ledger, str, _Scope], Awaitable[list[TargetT]]]
     create_run: Callable[..., BulkRun[TargetT]]
-    get_since: Callable[[TargetT], datetime]
+    get_condition: Callable[[TargetT], str]
     is_skipped: Callable[[TargetT], bool]
     format_title: Callable[[str, Sequence[TargetT]], str]
     describe: Callable[[Sequence[TargetT]], str]
@@ -85,9 +95,9 @@ class _BulkPages[TargetT: BulkTarget]:
         if scope.is_selection and "case" not in visit.request.query_params:
             row = build_url("/cases", namespace=scope.namespace, tool=scope.tool, kind=scope.kind)
             return visit.redirect(row, "Select at least one case.")
-        found = await self._find_targets(visit, scope)
-        targets = [target for target in found if not self.is_skipped(target)]
-        until = max(map(self.get_since, targets), default=None)
+        found = await self._narrow(visit, scope, await self._find_targets(visit, scope))
+        due = [target for target in found if not self.is_skipped(target)]
+        targets = due[:MAX_PREVIEWED_STEPS]
         skipped = list(filter(self.is_skipped, found))
         return visit.render(
             "bulk.html",
@@ -95,72 +105,96 @@ class _BulkPages[TargetT: BulkTarget]:
             title=self.format_title(scope.tool, targets),
             description=self.describe(targets),
             targets=targets,
+            postponed=len(due) - len(targets),
             skipped=skipped,
             refused=sum(isinstance(target, RetryTarget) and target.is_refused for target in skipped),
             with_refused=self._build_url(visit, scope.model_copy(update={"includes_refused": True})),
             errors=count_errors(targets)[:_MAX_ERRORS],
-            action=self._build_url(
-                visit, scope, until=until and until.isoformat(), changes=_hash_changes(targets)
-            ),
+            action=self._build_url(visit, scope),
+            steps=pack_steps([self._identify(target) for target in targets]),
             can_send=self._can_send(visit),
             commands=self._list_commands(scope, targets),
         )
 
     async def run(self, visit: Visit) -> Response:
-        """Send the previewed steps. The page grows as results arrive, so progress needs no script and no state."""
-        fields = await read_form(visit.request, visit.session)
-        if not self._can_send(visit):
-            raise HTTPException(
-                403,
-                "The console cannot prove these decisions to the workers. Nothing was sent. Use the command line.",
-            )
-        values = {name: value.strip() for name, value in fields.items() if value.strip()}
+        """Send the previewed steps. A form that is refused comes back in a new preview."""
+        fields = await read_form(visit.request, MAX_BULK_FORM_BYTES)
         try:
-            form = visit.parse(
-                _BulkForm, values | ({"who": visit.session.name} if visit.session.name else {})
-            )
+            check_csrf_token(fields, visit.session)
+            start = partial(self._start, visit, fields)
+            return await visit.backend.submissions.answer_once(visit.request, fields, start)
         except HTTPException as error:
             draft = Draft(fields, error.detail)
             query = visit.request.url.query
             if preview := await visit.show_draft(self.show_preview, query, draft, error.status_code):
                 return preview
             raise
-        targets = [
-            target
-            for target in await self._find_targets(visit, form)
-            if self.get_since(target) <= form.until and not self.is_skipped(target)
-        ]
-        remaining = self._build_url(visit, form)
-        if not targets:
-            return visit.redirect(
-                remaining, "These steps were already resolved, or have changed. Nothing was sent."
+
+    async def _start(self, visit: Visit, fields: Mapping[str, str]) -> Response:
+        if not self._can_send(visit):
+            raise HTTPException(
+                403,
+                "The console cannot prove these decisions to the workers. Nothing was sent. Use the command line.",
             )
-        if _hash_changes(targets) not in (None, form.changes):
-            return visit.redirect(remaining, "A request has changed since the preview. Nothing was sent.")
-        server = await visit.backend.connect()
+        values = {name: value.strip() for name, value in fields.items() if value.strip()}
+        form = visit.parse(_BulkForm, values | ({"who": visit.session.name} if visit.session.name else {}))
+        previewed = unpack_steps(form.steps)
+        current = {self._identify(target): target for target in await self._find_targets(visit, form)}
+        # The current order is kept, because the steps of one saga depend on it.
+        wanted = set(previewed)
+        targets = [target for step, target in current.items() if step in wanted]
         ledger = await visit.backend.open_ledger()
-        bulk = self.create_run(server, ledger, who=form.who, note=form.note)
-        page = bytes(
-            visit.render(
-                "bulk_progress.html", title=self.format_title(form.tool, targets), total=len(targets)
-            ).body
+        unsent = await self._explain_changes(ledger, [step for step in previewed if step not in current])
+        bulk = self.create_run(await visit.backend.connect(), ledger, who=form.who, note=form.note)
+        page = visit.render(
+            "bulk_progress.html", title=self.format_title(form.tool, targets), total=len(previewed)
         )
-        # A step that fails again has a new number, so the selection would no longer match it.
-        if self.verb == "resume":
-            remaining = build_url("/resume", tool=form.tool)
+        # A step that fails again past its pivot has a new number, so a selection would no longer match it.
+        remaining = (
+            build_url("/resume", tool=form.tool) if self.verb == "resume" else self._build_url(visit, form)
+        )
         return StreamingResponse(
-            _stream_page(page, bulk, targets, remaining),
+            BulkProgress(bytes(page.body), bulk, targets, unsent, remaining),
             media_type="text/html",
             headers={"X-Accel-Buffering": "no"},  # for nginx
         )
+
+    def _identify(self, target: TargetT) -> PreviewedStep:
+        return PreviewedStep(target.saga, target.step, self.get_condition(target))
+
+    async def _explain_changes(
+        self, ledger: Ledger, steps: Sequence[PreviewedStep]
+    ) -> list[BulkResult[BulkTarget]]:
+        """Return a result for each previewed step that has changed since, and is therefore not sent."""
+        if not steps:
+            return []
+        # A resume is for the whole saga, whose next failure is another step.
+        is_by_step = self.verb == "retry"
+        cases = [case for case in await list_cases(ledger) if case.kind != "approval"]
+        still_open = {(case.saga, case.step if is_by_step else None) for case in cases}
+        sagas: dict[str, LabeledSaga] = {}
+        for ids in batched({step.saga for step in steps}, _SAGAS_PER_READ, strict=False):
+            sagas |= {saga.id: saga for saga in await SagaSearch(ledger).describe(ids)}
+        results: list[BulkResult[BulkTarget]] = []
+        for step in steps:
+            saga = sagas.get(step.saga)
+            target = _ChangedStep(step.saga, saga.reference if saga else None, step.step)
+            status = (
+                f"Its saga's status is: {saga.status_text}." if saga else "The ledger no longer has its saga."
+            )
+            if (step.saga, step.step if is_by_step else None) in still_open:
+                results.append(BulkResult(target, "unresolved", f"{_CHANGED} {status}"))
+            else:
+                results.append(BulkResult(target, "cleared", f"{_NO_LONGER_OPEN} {status}"))
+        return results
 
     def _can_send(self, visit: Visit) -> bool:
         """Under an operator policy each resume needs its own proof, and a login gives only one."""
         return not (visit.config.is_read_only or (visit.config.has_login and self.verb == "resume"))
 
-    def _build_url(self, visit: Visit, scope: _Scope, **more: object) -> str:
+    def _build_url(self, visit: Visit, scope: _Scope) -> str:
         fields = scope.model_dump(include=set(_Scope.model_fields), exclude_defaults=True)
-        return build_url(f"/{self.verb}", **fields, case=visit.request.query_params.getlist("case"), **more)
+        return build_url(f"/{self.verb}", **fields, case=visit.request.query_params.getlist("case"))
 
     def _list_commands(self, scope: _Scope, targets: Sequence[TargetT]) -> list[tuple[list[str], list[str]]]:
         if not scope.is_selection:
@@ -172,7 +206,7 @@ class _BulkPages[TargetT: BulkTarget]:
         ]
 
     async def _find_targets(self, visit: Visit, scope: _Scope) -> list[TargetT]:
-        """Return the steps in `scope`, and replace its tool's name with the stored one."""
+        """Return the steps of the scope's tool, and replace its tool's name with the stored one."""
         ledger = await visit.backend.open_ledger()
         scope.tool = await resolve_ledger_tool(ledger, scope.tool)
         server = await visit.backend.connect()
@@ -183,13 +217,23 @@ class _BulkPages[TargetT: BulkTarget]:
             raise HTTPException(
                 400, f"These sagas belong to the namespace {name}. Nothing was sent. Use its console."
             )
-        targets = await self.list_targets(server, ledger, namespace_id, scope)
+        return await self.list_targets(server, ledger, namespace_id, scope)
+
+    async def _narrow(self, visit: Visit, scope: _Scope, targets: list[TargetT]) -> list[TargetT]:
+        """Return those of the steps that are in the scope's row and selection."""
         if scope.kind:
+            ledger = await visit.backend.open_ledger()
             row = {(case.saga, case.step) for case in await list_cases(ledger) if case.kind == scope.kind}
             targets = [target for target in targets if (target.saga, target.step) in row]
         if (selected := visit.request.query_params.getlist("case")) or scope.is_selection:
             targets = [target for target in targets if compute_case_id(target.saga, target.step) in selected]
         return targets
+
+
+def _hash_failed_call(target: ResumeTarget) -> str:
+    """Return what differs if the step has failed again, or a deploy has changed its request."""
+    request = target.changed_call and target.changed_call.identity
+    return hashlib.sha256(ascii((target.since.timestamp(), request)).encode()).hexdigest()[:16]
 
 
 RETRY: _BulkPages[RetryTarget] = _BulkPages(
@@ -198,7 +242,7 @@ RETRY: _BulkPages[RetryTarget] = _BulkPages(
         ledger, namespace_id, scope.tool, includes_refused=scope.includes_refused
     ),
     BulkRetry,
-    get_since=lambda target: target.effect.since,
+    get_condition=lambda target: target.effect.state,
     is_skipped=lambda target: target.skipped_for is not None,
     format_title=format_retry_title,
     describe=describe_retry,
@@ -207,63 +251,8 @@ RESUME: _BulkPages[ResumeTarget] = _BulkPages(
     "resume",
     lambda server, ledger, namespace_id, scope: list_resume_targets(server, ledger, namespace_id, scope.tool),
     BulkResume,
-    get_since=lambda target: target.since,
+    get_condition=_hash_failed_call,
     is_skipped=lambda target: target.skipped_for is not None,
     format_title=lambda tool, _: f"Resume {format_tool_name(tool)}",
     describe=lambda targets: f"This calls {format_count(len(targets), 'step')} again, a few at a time.",
 )
-
-
-def _hash_changes(targets: Sequence[object]) -> str | None:
-    """Return a digest of the requests that a deploy has changed, or None if there is none."""
-    changes = sorted(
-        ascii((target.saga, target.step, target.changed_call.identity))
-        for target in targets
-        if isinstance(target, ResumeTarget) and target.changed_call
-    )
-    return hashlib.sha256("".join(changes).encode()).hexdigest()[:32] if changes else None
-
-
-async def _stream_page[TargetT: BulkTarget](
-    page: bytes, bulk: BulkRun[TargetT], targets: Sequence[TargetT], remaining: str
-) -> AsyncGenerator[bytes | str]:
-    start, _, end = page.partition(_RESULTS_MARKER)
-    template = TEMPLATES.get_template("bulk_result.html")
-    chunks = asyncio.Queue[str | None]()
-
-    async def send() -> None:
-        done = cleared = 0
-
-        def render(result: BulkResult[TargetT] | None) -> str:
-            return template.render(
-                result=result, done=done, cleared=cleared, total=len(targets), remaining=remaining
-            )
-
-        try:
-            async with aclosing(bulk.run(targets)) as results:
-                async for result in results:
-                    done += 1
-                    if result.outcome == "cleared":
-                        cleared += 1
-                    chunks.put_nowait(render(result))
-        except Exception:  # noqa: BLE001  (the page has begun, so it cannot become an error page)
-            _LOG.exception("The bulk action of %s failed", remaining)
-        chunks.put_nowait(render(None))
-        chunks.put_nowait(None)
-
-    task = asyncio.create_task(send())
-    try:
-        yield start
-        while (chunk := await _get_or_keep_alive(chunks)) is not None:
-            yield chunk
-        yield end
-    finally:
-        task.cancel()
-
-
-async def _get_or_keep_alive(chunks: asyncio.Queue[str | None]) -> str | None:
-    """Return the next chunk, or white space before a proxy would close the idle connection."""
-    try:
-        return await asyncio.wait_for(chunks.get(), _KEEP_ALIVE_SECONDS)
-    except TimeoutError:
-        return "\n"

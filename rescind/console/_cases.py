@@ -14,9 +14,8 @@ from rescind._core.protocol._formatting import format_step_summary
 from rescind._operator._cases import CaseGroup, CaseKind, OpenCase, format_totals, group_cases, list_cases
 from rescind._operator._submit import get_approval_details
 from rescind.console._forms import UnresolvedCase, describe_unresolved_steps
-from rescind.console._lists import REFRESH_SECONDS
 from rescind.console._pages import list_saga_approvals
-from rescind.console._visit import Visit
+from rescind.console._visit import REFRESH_SECONDS, Visit
 from rescind.ledger import Ledger, LedgerKeyUnavailable
 
 _CASES_PER_PAGE = 50

@@ -2,8 +2,9 @@
 
 import hashlib
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from pydantic import BaseModel, Field, JsonValue, model_validator
 from pydantic_core import to_json
@@ -11,20 +12,23 @@ from pydantic_core import to_json
 from rescind._core.ledger._locks import LockEntry
 from rescind._core.ledger._operator_calls import OpenEffect, OpenSaga
 from rescind._core.ledger._results import OpenGate
-from rescind._core.protocol._operator_input import OperatorName, OperatorNote
+from rescind._core.protocol._operator_input import OperatorName, OperatorNote, ResultField
 from rescind._core.protocol._payloads import has_lookup, parse_origin
 from rescind._core.protocol._remains import get_compensation_name
 from rescind._core.protocol._states import RecordState
 from rescind._core.reconciliation._payloads import advise_on_step
 from rescind._core.recovery._preview_workflow import SagaUndoPreview
+from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._resume import ResumePreview
 from rescind._operator._unresolved import (
     get_step_name,
     list_suggested_verbs,
-    parse_result_option,
     suggest_commands,
 )
 from rescind.approvals import Verdict
+from rescind.console._wording import reword_advice, reword_error
+from rescind.parsing import Unreadable
+from rescind.parsing._document import parse_document
 from rescind.reconciliation import Action
 
 _EXPLANATIONS: Mapping[Action, str] = {
@@ -44,6 +48,20 @@ _CALL_AGAIN = (
     "Resume only this step, without a preview. A part that took effect is compensated first, and work that was done "
     "manually is done a second time."
 )
+
+
+class _FieldKind(NamedTuple):
+    label: str
+    rule: str
+    types: tuple[type, ...] = ()
+
+
+_JSON_KIND = _FieldKind("JSON", "valid JSON, with double quotes around text")
+_FIELD_KINDS: Mapping[str, _FieldKind] = {
+    "integer": _FieldKind("whole number", "a whole number, without a comma or a point", (int,)),
+    "number": _FieldKind("number", "a number such as 12.5, without a comma", (int, float)),
+    "boolean": _FieldKind("true or false", "true or false", (bool,)),
+}
 
 
 class DecisionForm(BaseModel):
@@ -94,15 +112,35 @@ class DecisionForm(BaseModel):
         return {name: str(value) for name, value in values.items()}
 
     def parse_result(self, effect: OpenEffect) -> JsonValue:
-        """Return the result that the operator entered, or None. Raise `Stopped` if it is not valid JSON."""
+        """Return the result that the operator entered, or None. Raise `Stopped` if a field has the wrong type."""
         values: dict[str, JsonValue] = {}
         for position, field in enumerate(effect.result_fields):
             if field.type == "null" and self.action is Action.CONFIRM:
                 return {}
             if text := self.result_fields.get(position):
-                label = f"result field {field.name}".strip()
-                values[field.name] = text if field.type == "string" else parse_result_option(text, label)
-        return values.get("", values) if values else parse_result_option(self.result, "result")
+                values[field.name] = _parse_field(field, text)
+        if values:
+            return values.get("", values)
+        return _parse_field(ResultField(name="", type="JSON"), self.result) if self.result else None
+
+
+def _parse_field(field: ResultField, text: str) -> JsonValue:
+    """Return the value of a result's field. A price of 90.00 is no integer, because it probably means 9000."""
+    if field.type == "string":
+        return text
+    kind = _FIELD_KINDS.get(field.type, _JSON_KIND)
+    with suppress(Unreadable):
+        value = parse_document(text, is_json=True).plain
+        if not kind.types or value is None or type(value) in kind.types:
+            return value
+    subject = f"The result's {field.name}" if field.name else "The result"
+    meaning = f" {field.description.rstrip('.')}." if field.description else ""
+    raise Stopped(f"{subject} must be {kind.rule}.{meaning} Nothing was sent.", ExitCode.BAD_INPUT)
+
+
+def get_field_label(field: ResultField) -> str:
+    """Return what a form calls the type of a result's field."""
+    return "text" if field.type == "string" else _FIELD_KINDS.get(field.type, _JSON_KIND).label
 
 
 class PendingDecision(BaseModel):
@@ -159,9 +197,15 @@ class UnresolvedCase:
         return advise_on_step(self.saga, self.effect).cause
 
     @property
-    def advice(self) -> str:
-        """The suggested next action."""
-        return advise_on_step(self.saga, self.effect).action.rstrip(".")
+    def facts(self) -> list[tuple[str, str]]:
+        """What an operator needs to find the effect, as labels and texts."""
+        remains = self.effect.remains
+        return remains.model_copy(update={"error": reword_error(remains.error or "")}).list_facts()
+
+    def format_advice(self, *, is_read_only: bool) -> str:
+        """Return the suggested next action. Only a read-only console sends operators to the commands."""
+        advice = advise_on_step(self.saga, self.effect).action
+        return (advice if is_read_only else reword_advice(advice)).rstrip(".")
 
     @property
     def actions(self) -> list[tuple[str, str]]:

@@ -1,6 +1,7 @@
 """Rejects requests for other hosts, from other sites, of excessive size or without the token; sets security headers."""
 
 import secrets
+from collections.abc import Mapping
 from urllib.parse import parse_qsl, urlsplit
 
 from starlette.datastructures import Headers, MutableHeaders
@@ -21,8 +22,8 @@ _MAX_QUERY_BYTES = 16 * 1024
 
 _SECURITY_HEADERS = {
     "Content-Security-Policy": (
-        "default-src 'none'; style-src 'self'; img-src 'self'; form-action 'self'; frame-ancestors 'none'; "
-        "base-uri 'none'"
+        "default-src 'none'; style-src 'self'; img-src 'self'; script-src 'self'; connect-src 'self'; "
+        "form-action 'self'; frame-ancestors 'none'; base-uri 'none'"
     ),
     "X-Frame-Options": "DENY",
     "X-Content-Type-Options": "nosniff",
@@ -89,9 +90,13 @@ async def read_body(request: Request, limit: int) -> bytes:
     return bytes(body)
 
 
-async def read_form(request: Request, session: Session) -> dict[str, str]:
-    """Return a submitted form. Raise `HTTPException` unless it carries the session's CSRF token."""
-    form = dict(parse_qsl((await read_body(request, _MAX_FORM_BYTES)).decode(errors="replace")))
-    if not secrets.compare_digest(form.pop("csrf_token", "").encode(), session.csrf_token.encode()):
-        raise HTTPException(403, "The form has expired. Nothing was sent. Open the page again and repeat it.")
-    return form
+async def read_form(request: Request, limit: int = _MAX_FORM_BYTES) -> dict[str, str]:
+    """Return a submitted form. It stays in `request.state`, so that an error page can offer it again."""
+    request.state.form = dict(parse_qsl((await read_body(request, limit)).decode(errors="replace")))
+    return {**request.state.form}
+
+
+def check_csrf_token(form: Mapping[str, str], session: Session) -> None:
+    """Raise `HTTPException` unless a form carries the session's token. A restart of the console can end a session."""
+    if not secrets.compare_digest(form.get("csrf_token", "").encode(), session.csrf_token.encode()):
+        raise HTTPException(403, "The form had expired. Nothing was sent. Check it, and submit it again.")

@@ -1,28 +1,29 @@
-"""The list of sagas by filter. It needs only the ledger.
+"""The list of sagas by filter. It needs only the ledger."""
 
-The Content-Security-Policy allows no script, so a list refreshes by reloading. It therefore has no input field: its
-search form is the same page with `edit` set, which does not refresh.
-"""
-
+from collections.abc import Sequence
+from datetime import datetime
+from http import HTTPStatus
 from typing import Literal
 
 from pydantic import AwareDatetime, BaseModel, Field
-from starlette.exceptions import HTTPException
 from starlette.responses import RedirectResponse, Response
 
 from rescind._core.alerts._models import format_saga_path
 from rescind._core.ledger._search import LabeledSaga, SagaFilter, SagaSearch
 from rescind._core.protocol._status import SagaStatus
 from rescind._durations import parse_time
-from rescind._operator._errors import Stopped
+from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import REFERENCE_HINT, find_saga
 from rescind._operator._tool_names import resolve_ledger_tool
-from rescind.console._visit import Visit
+from rescind.console._visit import REFRESH_SECONDS, Visit
 from rescind.ledger import Ledger
 
-REFRESH_SECONDS = 10
 _SAGAS_PER_PAGE = 50
 _RECENT_SAGAS_SEARCHED = 1000
+_FILTERED_SEARCH_NOTE = (
+    f"A part of an ID is sought among the newest {_RECENT_SAGAS_SEARCHED:,} sagas that meet the filters. A whole ID is "
+    "found at any age."
+)
 
 _STATUSES_BY_SCOPE = {
     "all": (),
@@ -32,7 +33,7 @@ _STATUSES_BY_SCOPE = {
 
 
 class _ListQuery(BaseModel):
-    """`q` is a reference or an ID. `reference` is only a reference, and `status` overrides `scope`."""
+    """`q` is a reference or an ID. `reference` replaces it after a match, and `status` overrides `scope`."""
 
     q: str = Field(default="", max_length=1000)
     reference: str = ""
@@ -44,67 +45,103 @@ class _ListQuery(BaseModel):
     until: str = ""
     last_started: AwareDatetime | None = None
     last_id: str = ""
-    edit: bool = False
+
+    @property
+    def text(self) -> str:
+        """The reference or ID that is searched for."""
+        return self.q.strip() or self.reference.strip()
+
+    @property
+    def after(self) -> tuple[datetime, str] | None:
+        """The position of the previous page's last saga."""
+        return (self.last_started, self.last_id) if self.last_started else None
 
     def build_filter(self) -> SagaFilter:
-        try:
-            since = parse_time(self.since.strip())
-            until = parse_time(self.until.strip())
-        except ValueError as error:
-            raise HTTPException(400, f"Invalid time: {error}. Go back and correct it.") from None
+        """Raise `Stopped` for an invalid time."""
         statuses = (self.status,) if self.status else _STATUSES_BY_SCOPE[self.scope]
-        return SagaFilter(
-            statuses, self.type.strip(), self.tool.strip(), self.reference.strip(), since, until
-        )
+        since = _parse_time_field(self.since, "Started since")
+        until = _parse_time_field(self.until, "Started before")
+        return SagaFilter(statuses, self.type.strip(), self.tool.strip(), self.text, since, until)
 
     def list_conditions(self) -> dict[str, str]:
         """Return the parameters that restrict the list."""
-        return self.model_dump(
-            mode="json", exclude_defaults=True, exclude={"last_started", "last_id", "edit"}
-        )
+        return self.model_dump(mode="json", exclude_defaults=True, exclude={"last_started", "last_id"})
+
+
+def _parse_time_field(text: str, label: str) -> datetime | None:
+    try:
+        return parse_time(text.strip())
+    except ValueError:
+        message = f"{label} must be an age such as 2h or 7d, or a time in UTC such as 2026-01-31 14:00."
+        raise Stopped(message, ExitCode.BAD_INPUT) from None
 
 
 async def list_sagas(visit: Visit) -> Response:
-    """List the newest sagas that match the filters, or those whose ID matches a search."""
+    """List the sagas that match the search and the filters. A filter that is invalid comes back in its form."""
     query = visit.parse(_ListQuery)
     ledger = await visit.backend.open_ledger()
-    limit = _SAGAS_PER_PAGE
-    if tool := query.tool.strip():
-        query.tool = await resolve_ledger_tool(ledger, tool)
-    search = SagaSearch(ledger)
-    text = query.q.strip()
-    note = None
-    problem = None
-    by_reference = query.model_copy(update={"q": "", "reference": text or query.reference})
-    after = (query.last_started, query.last_id) if query.last_started else None
-    is_plain_search = bool(text) and query.list_conditions().keys() == {"q"}
-    # The next pages of a search by reference have `reference` instead of `q`.
-    sagas = (
-        []
-        if is_plain_search and after
-        else await search.find(by_reference.build_filter(), limit + 1, after=after)
+    try:
+        if tool := query.tool.strip():
+            query.tool = await resolve_ledger_tool(ledger, tool)
+        wanted = query.build_filter()
+    except Stopped as stopped:
+        return _render_list(visit, query, [], problem=str(stopped), status=HTTPStatus.BAD_REQUEST)
+    if query.text and query.list_conditions().keys() <= {"q", "reference"}:
+        return await _search_without_filter(visit, ledger, query, wanted)
+    sagas = await SagaSearch(ledger).browse(
+        wanted,
+        _SAGAS_PER_PAGE + 1,
+        after=query.after,
+        among=_RECENT_SAGAS_SEARCHED,
+        with_closed_cases=query.scope == "unfinished" and not query.status,
     )
-    if is_plain_search and not any(saga.reference for saga in sagas):
-        sagas, note = await _search_ids(ledger, text, query.last_id)
-        if not sagas and not after:
-            try:
-                if view := await find_saga(ledger, text, None):
-                    return RedirectResponse(format_saga_path(view.id), 303)
-            except Stopped as stopped:  # the saga was purged
-                problem = str(stopped)
-            sagas, note = await _search_inside_ids(ledger, text)
-    else:
-        query = by_reference
+    return _render_list(visit, query, sagas, note=_FILTERED_SEARCH_NOTE if query.text else None)
+
+
+async def _search_without_filter(
+    visit: Visit, ledger: Ledger, query: _ListQuery, wanted: SagaFilter
+) -> Response:
+    """Try the text as a reference, as the start of an ID, as a saga's name and as a part of an ID, in that order."""
+    # The next pages of a search by reference have `reference` instead of `q`.
+    if not (query.q and query.after):
+        sagas = await SagaSearch(ledger).find(wanted, _SAGAS_PER_PAGE + 1, after=query.after)
+        if not query.q or any(saga.reference for saga in sagas):
+            return _render_list(visit, query.model_copy(update={"q": "", "reference": query.text}), sagas)
+    sagas, note = await _search_ids(ledger, query.text, query.last_id)
+    problem = None
+    if not sagas and not query.after:
+        try:
+            if view := await find_saga(ledger, query.text, None):
+                return RedirectResponse(format_saga_path(view.id), 303)
+        except Stopped as stopped:  # the saga was purged
+            problem = str(stopped)
+        sagas, note = await _search_inside_ids(ledger, query.text)
+    return _render_list(visit, query, sagas, note=note if sagas else None, problem=problem)
+
+
+def _render_list(
+    visit: Visit,
+    query: _ListQuery,
+    sagas: Sequence[LabeledSaga],
+    *,
+    note: str | None = None,
+    problem: str | None = None,
+    status: int = HTTPStatus.OK,
+) -> Response:
+    is_valid = status == HTTPStatus.OK
+    hint = REFERENCE_HINT if query.text and not sagas else None
     return visit.render(
         "sagas.html",
+        status,
         query=query,
         conditions=query.list_conditions(),
         statuses=list(SagaStatus),
-        sagas=sagas[:limit],
-        has_more=len(sagas) > limit,
-        note=note if sagas else (text or query.reference) and REFERENCE_HINT,
+        sagas=sagas[:_SAGAS_PER_PAGE],
+        has_more=len(sagas) > _SAGAS_PER_PAGE,
+        note=" ".join(filter(None, (hint, note))),
         problem=problem,
-        refresh=None if query.edit else REFRESH_SECONDS,
+        is_valid=is_valid,
+        refresh=REFRESH_SECONDS if is_valid else None,
     )
 
 

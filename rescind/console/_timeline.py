@@ -87,6 +87,8 @@ def _describe_line(line: JournalLine, body: dict[str, Any], saga: str) -> Timeli
         label = "completed by hand in Temporal"
     if line.event == "keep" and "who" in body:
         label = "stopped, with its effects kept"
+    if line.event == "keep" and state == "resolved":
+        label = "left in place"
     label = label or state.replace("_", " ") or _label_attempt(effect.get("error"))
     if not label:
         return None

@@ -1,8 +1,10 @@
 """A form that the console refuses comes back with what was typed, unless its subject has changed."""
 
+import asyncio
 import html
 import re
 from collections.abc import AsyncIterator
+from functools import partial
 
 import httpx
 import pytest
@@ -40,12 +42,14 @@ async def in_doubt(site: Site, world: World) -> Case:
 
 
 def read_form(page: httpx.Response) -> tuple[str, dict[str, str]]:
-    """Return the target of the page's first decision form, and the values that a browser would submit."""
+    """Return the target of the page's first decision form, and those of its values that each rendering repeats."""
     target, form = re.findall(r'(?s)action="([^"]*)" class="decision">(.*?)</form>', page.text)[0]
     fields = re.findall(r'<input (?:type="hidden" )?name="([^"]*)" value="([^"]*)"', form)
     fields += re.findall(r'name="(action)" value="([^"]*)" required checked', form)
     fields += re.findall(r'(?s)<select name="(\w+)">.*?value="(\d+)" selected', form)
-    return html.unescape(target), {name: html.unescape(value) for name, value in fields}
+    return html.unescape(target), {
+        name: html.unescape(value) for name, value in fields if name != "submission"
+    }
 
 
 async def submit(web: httpx.AsyncClient, page: httpx.Response, typed: dict[str, str]) -> httpx.Response:
@@ -133,6 +137,41 @@ async def test_stale_form_is_not_shown_again(web: httpx.AsyncClient, in_doubt: C
     invalid = await web.post(target, data=typed | {"who": " "})
     assert invalid.status_code == 400
     assert 'class="decision"' not in invalid.text
+
+
+async def test_repeated_submit_shows_the_result_of_the_first(web: httpx.AsyncClient, in_doubt: Case) -> None:
+    """Two requests overlap, and a third follows them. The same values from another rendering are no repeat."""
+    page = await web.get(in_doubt.url)
+    typed = {"who": "cleo", "action": "confirm", "result.0": "desk", "submission": "first"}
+    target, fields = read_form(page)
+    post = partial(web.post, target, data=fields | typed, follow_redirects=False)
+    answers = [*await asyncio.gather(post(), post()), await post()]
+    assert len({answer.headers.get_list("set-cookie")[0] for answer in answers}) == 1
+    assert read_notice(await web.get(answers[-1].headers["location"]))[0] == "good"
+    assert read_notice(await submit(web, page, typed | {"submission": "second"}))[0] == "warn"
+    assert await in_doubt.list_decisions() == [("confirm", "cleo", "unverified")]
+
+
+async def test_form_of_an_ended_session_is_shown_again(web: httpx.AsyncClient, in_doubt: Case) -> None:
+    page = await web.get(in_doubt.url)
+    web.cookies.clear()
+    page = await submit(web, page, {"who": "cleo", "action": "waive", "note": NOTE})
+    assert (page.status_code, read_form(page)[1]["note"], await in_doubt.list_decisions()) == (403, NOTE, [])
+    assert read_notice(await submit(web, page, {}))[0] == "good"
+
+
+async def test_form_that_no_worker_answers_is_shown_again(
+    sagas: Sagas, ledger_dsn: str, new_worker: NewWorker, world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("rescind.console._decisions._RESULT_TIMEOUT_SECONDS", 0.5)
+    backend = Backend(connect_to(sagas.client), ledger_dsn, "default")
+    async with run_console(backend) as config, open_client(config.url) as web:
+        async with new_worker(workflows=[RunSteps]):
+            case = await Site(config, sagas, ledger_dsn).start(world, "tell_world hello")
+            await case.wait_for_approval()
+        page = await submit(web, await web.get(case.url), {"who": "cleo", "action": "approve", "note": NOTE})
+    await case.handle.terminate()
+    assert (read_notice(page)[0], read_form(page)[1]["note"]) == ("warn", NOTE)
 
 
 async def test_request_without_a_form_id_is_redirected(web: httpx.AsyncClient, in_doubt: Case) -> None:

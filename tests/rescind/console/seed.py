@@ -14,7 +14,8 @@ select n, %(kind)s::text as kind, %(namespace)s || '/' || name as id, name || '/
           "stalled": "intended"}'::jsonb ->> %(kind)s, %(kind)s) end as state
 from generate_series(1, %(count)s) as n, concat(%(tool)s, '-', %(kind)s, '-', n, '/run') as name;
 insert into saga (id, state, started, n, pivots, labels)
-select id, case when is_forward or kind in ('approval', 'stalled') then 'open' else 'unwinding' end, at, 1,
+select id, case when is_forward or kind in ('approval', 'stalled') then 'open'
+    when kind in ('disputed', 'unrepeated') then 'closed' else 'unwinding' end, at, 1,
     case when is_forward then array[pivot] end,
     jsonb_build_object('workflow_type', 'Checkout', 'reference', 'Order ' || n)
 from seeded;

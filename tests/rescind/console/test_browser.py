@@ -245,8 +245,10 @@ async def test_expired_session_discards_decision_and_returns_to_saga_on_login(
         SESSION_COOKIE.write(site.config, response, Session(name=ANNA, csrf_token=token))
     name, value = response.headers["set-cookie"].split(";")[0].split("=", 1)
     await page.context.add_cookies([{"name": name, "value": value, "url": site.config.url}])
+    await page.get_by_label("Note").fill("agreed")
     await page.get_by_role("button", name="Approve").click()
     await expect(page.get_by_role("main")).to_contain_text("Your session has expired")
+    await expect(page.get_by_label("Note")).to_have_value("agreed")
     assert await case.list_decisions() == []
     await page.get_by_role("link", name="Back to the saga").click()
     await authorize(page, ANNA)
@@ -267,11 +269,11 @@ async def test_html_is_text(site: Site, world: World, open_page: OpenPage, tmp_p
     await expect(page.get_by_role("definition").filter(has_text="END")).to_have_text(
         f"{markup}\\u202e{'x' * 3000}END"
     )
-    await expect(page.locator("img, script, b")).to_have_count(0)
+    await expect(page.locator("img, body script, b")).to_have_count(0)
     await check_layout(page, tmp_path / "markup.png")
     await decide(page, "Reject", ANNA, markup)
     await expect(page.get_by_label("Timeline")).to_contain_text(markup)
-    await expect(page.locator("img, script, b")).to_have_count(0)
+    await expect(page.locator("img, body script, b")).to_have_count(0)
 
 
 async def press_tab_until(page: Page, selector: str) -> None:
@@ -291,9 +293,7 @@ async def test_operator_finds_saga_and_waives_step_by_keyboard(
     case = await site.start(world, "make_thing desk", fail=True)
     await case.sagas.failure(case.handle)
     page = await open_page(ANNA, f"{site.config.url}/sagas", DESKTOP)
-    await press_tab_until(page, ".field")
-    await page.keyboard.press("Enter")
-    await expect(page.get_by_role("searchbox")).to_be_focused()
+    await press_tab_until(page, "[type=search]")
     await page.keyboard.type(f"{case.handle.id[:14]}\n")
     await page.wait_for_url("**/sagas?q=*")
     await press_tab_until(page, ".sagas a")

@@ -1,7 +1,6 @@
 """The start page and `unresolved` sum up an outage, and the console's actions end it."""
 
 import asyncio
-import html
 import json
 import re
 import shlex
@@ -19,7 +18,16 @@ from tests.rescind.adapters.steps.app import get_outcome
 from tests.rescind.cli.test_pivot import DeclinedError, Order, views
 from tests.rescind.cli.views import Views
 from tests.rescind.console.seed import seed_cases
-from tests.rescind.console.site import Site, find_link, log_in, open_client, read_notice, run_console, submit
+from tests.rescind.console.site import (
+    Site,
+    find_link,
+    log_in,
+    open_client,
+    read_notice,
+    run_console,
+    submit,
+    submit_bulk,
+)
 from tests.rescind.console.test_pages import ANNA, refuse_connection
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.toy_world import MAKE_DEDUPLICATED, World
@@ -95,6 +103,12 @@ async def test_unresolved_sums_up_and_filters_without_temporal(seeded: tuple[htt
     assert codes == [0, 2]
 
 
+@pytest.mark.parametrize("text", ["", "pay-", "-1"])
+async def test_tab_open_has_every_saga_with_a_case(seeded: tuple[httpx.AsyncClient, str], text: str) -> None:
+    page = await seeded[0].get("/sagas", params={"scope": "unfinished", "tool": "pay", "q": text})
+    assert set(re.findall(r">pay-(\w+)-1<", page.text)) == set(KINDS)
+
+
 @pytest.mark.parametrize("command", ["unresolved", "list", "approvals"])
 async def test_listing_says_on_stderr_when_it_is_cut(
     seeded: tuple[httpx.AsyncClient, str], command: str
@@ -138,11 +152,6 @@ async def select(web: httpx.AsyncClient, tool: str, *names: str) -> httpx.Respon
     return await web.get(action, params={**fields, "case": [boxes[name] for name in names]})
 
 
-async def run_bulk(web: httpx.AsyncClient, preview: httpx.Response) -> httpx.Response:
-    [(action, token)] = re.findall(r'action="(/re[^"]*)".*?value="([^"]*)"', preview.text, re.DOTALL)
-    return await web.post(html.unescape(action), data={"csrf_token": token, "who": "anna"})
-
-
 async def fail_capture(views: Views, number: str) -> Order:
     order = await Order.start(views, number, capture=DeclinedError("the provider is away"))
     await order.wait_for_alert("confirm")
@@ -153,11 +162,11 @@ async def test_resume_reaches_only_the_previewed_sagas_and_each_once(views: View
     web, orders = views.web, await asyncio.gather(*(fail_capture(views, f"bulk-{n}") for n in range(2)))
     row = await web.get(find_link(await web.get("/"), "Preview resume"))
     assert read_notice(await select(web, "capture_funds"))[0] == "warn"
-    await run_bulk(web, await select(web, "capture_funds", orders[1].handle.id))
+    await submit_bulk(web, await select(web, "capture_funds", orders[1].handle.id))
     assert (await get_outcome(orders[1].handle), orders[0].effects) == (None, ALL_EFFECTS[:-1])
 
     late = await fail_capture(views, "bulk-late")
-    assert [read_notice(await run_bulk(web, row))[0] for _ in range(2)] == ["good", "warn"]
+    assert [read_notice(await submit_bulk(web, row))[0] for _ in range(2)] == ["good", "good"]
     assert (await get_outcome(orders[0].handle), late.effects) == (None, ALL_EFFECTS[:-1])
 
     preview = await web.get(find_link(await late.open_page(), "Preview resume"))
@@ -203,8 +212,8 @@ async def test_with_a_login_a_selection_is_retried_but_not_resumed(site: Site, w
         await log_in(web, await web.get("/"), ANNA)
         preview = await select(web, "toy.make_thing", cases[1].handle.id)
         as_resume = httpx.Response(200, text=preview.text.replace("/retry?", "/resume?"))
-        assert (await run_bulk(web, as_resume)).status_code == 403
-        assert read_notice(await run_bulk(web, preview))[0] == "good"
+        assert (await submit_bulk(web, as_resume)).status_code == 403
+        assert read_notice(await submit_bulk(web, preview))[0] == "good"
     assert set(world.things) == {"a"}
 
 

@@ -83,17 +83,17 @@ async def test_operator_finds_an_order_and_clears_all_stuck_sagas(
 ) -> None:
     pictures = Path(os.environ.get("RESCIND_SCREENSHOTS", tmp_path))
     cases = await fail_orders(site, world)
-    watching = await open_page(ANNA, f"{site.config.url}/sagas?status=needs_a_person&tool={TOOL}", PHONE)
+    watching = await open_page(
+        ANNA, f"{site.config.url}/sagas?status=needs_a_person&tool={TOOL}", PHONE, scripts=True
+    )
     await expect(watching.locator(".sagas a")).to_have_count(min(SAGAS, 50))
     await check_layout(watching, pictures / "0-list-on-a-phone.png")
     page = await open_page(ANNA, f"{site.config.url}/", DESKTOP, scripts=True)  # for the Web UI
     await check_layout(page, pictures / "1-open-cases.png")
 
-    await page.get_by_role("link", name="Search and filter").click()
     await page.get_by_label("Reference or ID").fill("1003")
-    async with watching.expect_event("load"), watching.expect_event("request"):
+    async with page.expect_event("requestfinished"):
         await check_layout(page, pictures / "2-search.png")
-    await expect(page.locator("meta[http-equiv=refresh]")).to_have_count(0)
     await page.get_by_label("Reference or ID").press("Enter")
     await page.wait_for_url("**/sagas?q=1003*")
     await expect(page.locator(".sagas li")).to_have_count(1)

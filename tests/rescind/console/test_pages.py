@@ -216,6 +216,7 @@ async def test_keep_needs_a_note_and_a_login(site: Site, world: World, web: http
     assert read_notice(page)[0] == "good"
     assert "/decide" not in page.text
     assert "&lt;b&gt;ours" in page.text
+    assert "resolved" not in page.text.partition('id="timeline"')[2]
     assert await case.list_decisions() == [("keep", ANNA, "login")]
     assert await site.sagas.status(case.handle) is WorkflowExecutionStatus.TERMINATED
     assert set(world.things) == {"desk"}
@@ -366,7 +367,10 @@ async def filled(stack_environment: dict[str, str]) -> AsyncIterator[tuple[httpx
         ({"scope": "unfinished"}, {"partly", "slow"}),
         ({"scope": "closed"}, {"large"}),
         ({"status": "done", "since": "2026-01-02", "tool": ""}, {f"Bulk-{n}" for n in range(40, 121)}),
-        ({"q": "Bulk-12", "status": "done"}, {"Bulk-12"}),
+        ({"q": "Bulk-12", "status": "done"}, {"Bulk-12", "Bulk-120"}),
+        ({"q": "LK-", "status": "done", "since": "2026-01-02"}, {f"Bulk-{n}" for n in range(40, 121)}),
+        ({"q": "art", "scope": "unfinished"}, {"partly"}),
+        ({"q": "Bulk-", "scope": "unfinished"}, set()),
         ({"tool": "tool", "until": "0s"}, {"large", "partly"}),
     ],
 )
@@ -431,10 +435,16 @@ async def test_stalled_and_purged_sagas(filled: tuple[httpx.AsyncClient, str]) -
         assert "was purged" in (await web.get(path)).text
 
 
-async def test_only_pages_without_fields_refresh(filled: tuple[httpx.AsyncClient, str]) -> None:
-    for path in ("/", "/sagas", "/sagas?edit=1", "/saga?id=partly"):
-        text = (await filled[0].get(path)).text
-        assert ('http-equiv="refresh"' in text) != ("<input" in text), path
+async def test_whole_id_is_found_with_a_filter_beyond_the_newest_sagas(
+    filled: tuple[httpx.AsyncClient, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("rescind.console._lists._RECENT_SAGAS_SEARCHED", 5)
+    assert ">Bulk-13<" in (await filled[0].get("/sagas?q=Bulk-13&status=done")).text
+
+
+async def test_no_reload_empties_a_search_or_a_decision(filled: tuple[httpx.AsyncClient, str]) -> None:
+    for path in ("/sagas", "/saga?id=partly"):
+        assert 'http-equiv="refresh"' not in (await filled[0].get(path)).text, path
 
 
 async def test_invalid_filters_and_forms_are_rejected(filled: tuple[httpx.AsyncClient, str]) -> None:

@@ -24,7 +24,7 @@ from rescind.ledger import Ledger, install
 from rescind.reconciliation import Pace
 from tests.rescind.adapters.steps.app import App, call, get_outcome, retries
 from tests.rescind.alerts.pager import Pager
-from tests.rescind.console.site import connect_to, open_client, run_console
+from tests.rescind.console.site import connect_to, open_client, run_console, submit_bulk
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.sagas import eventually
 from tests.support.application import LEDGER_LOGIN
@@ -132,10 +132,7 @@ async def click(web: httpx.AsyncClient, verb: str, tool: str) -> None:
     """Follow a row's button from the start page, and submit the preview. A cancellation closes the connection."""
     links = re.findall(rf'href="(/{verb}\?[^"]*{tool}[^"]*)"', (await web.get("/")).text)
     preview = await web.get(html.unescape(links[0]), timeout=300)
-    [(action, token)] = re.findall(rf'action="(/{verb}[^"]*)".*?value="([^"]*)"', preview.text, re.DOTALL)
-    (
-        await web.post(html.unescape(action), data={"csrf_token": token, "who": "anna"}, timeout=900)
-    ).raise_for_status()
+    (await submit_bulk(web, preview, timeout=900)).raise_for_status()
 
 
 @pytest.mark.parametrize("way", ["commands", "console"])
