@@ -205,7 +205,7 @@ async def test_printed_command_works_for_another_namespace(
 
 
 async def test_with_a_login_a_selection_is_retried_but_not_resumed(site: Site, world: World) -> None:
-    world.plan.update({"unmake a": ["refuse"], "unmake b": ["refuse"]})
+    world.plan.update({"unmake a": ["fail"] * 3, "unmake b": ["fail"] * 3})
     cases = [await site.start(world, f"make_thing {name}", fail=True) for name in "ab"]
     await asyncio.gather(*(site.sagas.failure(case.handle) for case in cases))
     async with open_client(site.config.url) as web:

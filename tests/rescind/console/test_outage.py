@@ -125,6 +125,7 @@ async def test_operator_finds_an_order_and_clears_all_stuck_sagas(
 
     world.plan.clear()
     await page.get_by_role("link", name="Review the remaining steps").click()
+    await page.get_by_role("link", name="include refused undos").click()
     await page.get_by_role("button", name="Retry").click()
     await expect(page.get_by_role("status")).to_contain_text("Cleared")
     await eventually(lambda: not world.things, within=600)
