@@ -28,7 +28,7 @@ _PHRASES: Mapping[str, str] = {
     rf" ?{re.escape(CANCELLATION_ADVICE)}\.?": "",
     r" The lookup must return None for a final decline.*? a slow payment\.?": "",
     r"finds the work complete or returns None": "finds the work complete or gone",
-    r"(?s)\nTo do it manually, first run this.*": "",
+    r"(?s)\nTo do it manually, first run this.*": " To do it manually, choose Hold first.",
     r" \(hold --for 0\)": "",
     r"The request to Temporal at .*? failed: [^.]*Workflow Task in failed state\.*": (
         "No worker can run the workflow at the moment, so check the workers."

@@ -165,7 +165,7 @@ async def test_every_command_that_unresolved_prints_is_accepted(desk: Desk, worl
     previews = [words for words in printed if "--dry-run" in words]
     own = [words for words in printed if any(word.startswith(names[words[0]]) for word in words)]
     assert {words[0] for words in printed} == {words[0] for words in own} == set(tools)
-    assert len(previews) == 2
+    assert len(previews) == 1  # a retry cannot help the steps without a lookup
     for verb, *arguments in previews + own:
         code, output = await desk.run(verb, "--json", *arguments)
         assert code == 0, output

@@ -208,7 +208,8 @@ async def test_declined_capture_is_called_again_and_never_presented_as_an_approv
     assert usual == {verb: choices[verb] for verb in ("hold", "confirm", "resume")} | {"show": usual["show"]}
     for name in ("unresolved", "reconciliation"):
         assert list_commands(texts[name]) == choices, name
-    assert choices["hold"] in texts["page"]
+    assert "action=hold&is_forward=1" in texts["page"]
+    assert "rescind " not in texts["page"]
     assert json.loads((await views.run("approvals", "--json")).out) == []
     [saga] = await views.ledger.sagas_of(order.handle.id)
     assert (await read_gauges(views.ledger, saga.id.partition("/")[0]))["sagas_waiting_past_pivot"] == 1
@@ -271,10 +272,10 @@ async def test_termination_after_shipping_is_unfinished_in_every_view(views: Vie
     await views.sweep()
     alert, texts = await order.wait_for_alert("keep"), await order.read_views()
     for text in (alert.text, *map(texts.get, ("show", "unresolved", "page", "cases", "reconciliation"))):
-        assert all(
-            fact in text
-            for fact in (PAST, "terminated", "print_parcel_slip", *list_commands(alert.text).values())
-        ), text
+        assert all(fact in text for fact in (PAST, "terminated", "print_parcel_slip")), text
+    for name in ("show", "unresolved", "reconciliation"):
+        assert all(command in texts[name] for command in list_commands(alert.text).values()), name
+    assert all(button in texts["page"] for button in ("Preview resume", "Stop and keep", "Preview undo"))
     assert (await views.run("watch", order.handle.id)).code == 3
 
     preview = await views.web.get(find_link(await order.open_page(), "Preview undo"))

@@ -111,7 +111,7 @@ async def test_operator_finds_an_order_and_clears_all_stuck_sagas(
     await check_layout(page, pictures / "6-preview.png")
     await page.get_by_label("Note").fill("the provider is back")
     world.plan.clear()
-    world.plan["unmake seat-1002"] = ["refuse"] * 1000
+    world.plan["unmake seat-1002"] = ["fail"] * 1000
     released = hold_retry(monkeypatch, "Order 1002")
     await page.get_by_role("button", name="Retry").click(no_wait_after=True)
     await expect(page.get_by_role("progressbar")).to_have_attribute("value", re.compile("[1-9]"))
@@ -125,7 +125,6 @@ async def test_operator_finds_an_order_and_clears_all_stuck_sagas(
 
     world.plan.clear()
     await page.get_by_role("link", name="Review the remaining steps").click()
-    await page.get_by_role("link", name="include refused undos").click()
     await page.get_by_role("button", name="Retry").click()
     await expect(page.get_by_role("status")).to_contain_text("Cleared")
     await eventually(lambda: not world.things, within=600)
