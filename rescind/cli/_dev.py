@@ -12,7 +12,9 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
+import psycopg
 import typer
+from psycopg import sql
 from rich.console import Console
 from temporalio.client import Client
 
@@ -72,6 +74,10 @@ def _set_up_and_print_servers(
 
     variables = settings(servers)
     install(variables["RESCIND_LEDGER_ADMIN_DSN"], workers=[LEDGER_LOGIN])
+    with psycopg.connect(
+        variables["RESCIND_LEDGER_ADMIN_DSN"]
+    ) as admin:  # for the application's own databases
+        admin.execute(sql.SQL("alter role {} createdb").format(sql.Identifier(LEDGER_LOGIN)))
     asyncio.run(_register_search_attributes(variables["TEMPORAL_ADDRESS"]))
     for line in (
         *servers.notes,
