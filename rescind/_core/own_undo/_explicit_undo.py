@@ -15,7 +15,6 @@ from temporalio.exceptions import ApplicationError, RetryState, TimeoutType
 
 from rescind._core.adapters._activity_context import override_info
 from rescind._core.adapters._step_kind import is_remote_tool
-from rescind._core.contract._errors import error_if_serializable
 from rescind._core.contract._models import Receipt, Restoration
 from rescind._core.contract._tool import AnyTool
 from rescind._core.protocol._payloads import ForwardInput, UndoInput
@@ -26,6 +25,7 @@ from rescind._core.worker._attempt import counted_attempt_number
 from rescind._core.worker._backoff import compute_retry_delay
 from rescind._core.worker._existing_activities import fetch_previous_error, timeout_error
 from rescind._core.worker._failures import to_application_error
+from rescind._core.worker._response_bodies import to_cause_with_body
 from rescind._core.worker._undo_calls import UndoCalls
 from rescind._temporal_compat import hide_activity_cancellation
 from rescind.evidence import Evidence
@@ -108,7 +108,7 @@ class ExplicitUndoCalls(UndoCalls):
         evidence = Evidence(nothing_happened=False, try_again=can_retry, retry_after=retry_after)
         retry_state = RetryState.TIMEOUT if is_out_of_time else None
         failure = to_application_error(error, evidence, RecordState.UNDOING, retry_state=retry_state)
-        failure.__cause__ = error_if_serializable(error)
+        failure.__cause__ = to_cause_with_body(error)
         return failure
 
     def _next_timeout(self) -> timedelta:

@@ -28,6 +28,7 @@ from rescind._core.protocol._payloads import FailedAttempt
 from rescind._core.protocol._remote_calls import CALL_NOT_ENDED_FAILURE_TYPE
 from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._wait_messages import choose_category
+from rescind._core.worker._response_bodies import add_response_body
 from rescind.evidence import Evidence, NothingHappened, Unproven
 from rescind.evidence._classification import StatedEvidence
 from rescind.evidence._exception_utils import error_message, iter_causes, mark_stand_in
@@ -114,7 +115,7 @@ def sanitize_error_messages() -> Generator[None]:
 
 def truncated_message(error: BaseException) -> str:
     """Return the error's sanitized message, or its type name if the message is empty."""
-    return truncate_and_escape(error_message(error)) or _describe_blank_error(error)
+    return truncate_and_escape(add_response_body(error_message(error) or _describe_blank_error(error), error))
 
 
 def _describe_blank_error(error: BaseException) -> str:
@@ -122,7 +123,7 @@ def _describe_blank_error(error: BaseException) -> str:
     current = error
     for current in iter_causes(error):
         if error_message(current):
-            return truncate_and_escape(error_message(current))
+            return error_message(current)
         if not isinstance(current, StatedEvidence):
             break
     return type(current).__name__
