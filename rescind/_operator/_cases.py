@@ -18,7 +18,8 @@ from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._search import SagaSearch
 from rescind._core.protocol._formatting import format_command
 from rescind._core.protocol._payloads import GENERIC_SETTLE_ACTIVITY
-from rescind._operator._connection import ServerConnector, fetch_namespace_id
+from rescind._core.temporal_reads._namespace import fetch_namespace_id
+from rescind._operator._connection import ServerConnector
 from rescind._operator._errors import Stopped
 from rescind.ledger import Ledger
 

@@ -10,7 +10,6 @@ from datetime import timedelta
 from typing import Literal, TypeAlias
 from urllib.parse import quote
 
-from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest
 from temporalio.client import Client, Plugin
 from temporalio.contrib.pydantic import pydantic_data_converter
 from temporalio.converter import DataConverter
@@ -20,6 +19,7 @@ from temporalio.service import RPCError, RPCStatusCode
 from rescind._core.encryption._config import EncryptionConfig
 from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._discovery import use_local_dev_servers
+from rescind._core.temporal_reads._namespace import fetch_namespace_id
 from rescind._core.temporal_reads._presence import has_workers
 from rescind._operator._errors import ExitCode, Stopped
 
@@ -139,19 +139,6 @@ def _build_unreachable_error(address: str, reason: str) -> Stopped:
 def _extract_error_message(error: Exception) -> str:
     messages = re.findall(r'(?:message|error): "([^"]+)"', str(error))
     return str(messages[-1] if messages else error)
-
-
-async def fetch_namespace_id(client: Client) -> str:
-    """Return the ID of the client's namespace, which prefixes saga IDs in the ledger."""
-    request = DescribeNamespaceRequest(namespace=client.namespace)
-    try:
-        description = await client.workflow_service.describe_namespace(request, timeout=RPC_TIMEOUT)
-    except RPCError as error:
-        # Temporal closes each connection after a few minutes. The SDK's retries would also delay the news of an outage.
-        if "operation was canceled" not in error.message:
-            raise
-        description = await client.workflow_service.describe_namespace(request, timeout=RPC_TIMEOUT)
-    return description.namespace_info.id
 
 
 async def recheck_unpolled_task_types(client: Client, task_queue: str, dsn: str | None = None) -> list[str]:

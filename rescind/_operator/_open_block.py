@@ -11,12 +11,13 @@ from rescind._core.protocol._keys import SagaId, escape_saga_key, parse_saga_id
 from rescind._core.protocol._report import Outcome, SagaReport
 from rescind._core.reports._history_steps import RunHistory, read_run
 from rescind._core.reports._saga_report import get_saga_report
+from rescind._core.temporal_reads._namespace import fetch_namespace_id
 from rescind._core.temporal_reads._workflow_status import (
     describe_owner_workflow,
     describe_workflow_or_none,
     is_run_open,
 )
-from rescind._operator._connection import Server, fetch_namespace_id
+from rescind._operator._connection import Server
 from rescind._operator._saga_result import load_ledger_report, query_report
 
 

@@ -13,12 +13,13 @@ from rescind._core.contract._errors import truncate_text
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol._formatting import escape_control_characters, format_tool_command
+from rescind._core.temporal_reads._namespace import fetch_namespace_id
 from rescind._operator._bulk_retry import (
     count_errors,
 )
 from rescind._operator._bulk_run import BulkResult, BulkRun, BulkTarget
 from rescind._operator._cases import format_count, group_cases, list_cases
-from rescind._operator._connection import Server, fetch_namespace_id
+from rescind._operator._connection import Server
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import get_short_name
 from rescind.cli._confirmation import require_confirmation

@@ -20,8 +20,9 @@ from rescind._core.ledger._search import LabeledSaga, SagaFilter, SagaSearch
 from rescind._core.protocol._formatting import escape_control_characters, format_command
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._status import SagaStatus
+from rescind._core.temporal_reads._namespace import fetch_namespace_id
 from rescind._durations import parse_time
-from rescind._operator._connection import ServerConnector, fetch_namespace_id
+from rescind._operator._connection import ServerConnector
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import REFERENCE_HINT, find_saga, get_short_name, open_ledger
 from rescind._operator._mcp_changes import describe_mcp_changes

@@ -17,7 +17,8 @@ from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol._formatting import escape_control_characters
 from rescind._core.protocol._locks import normalize_resource_names
 from rescind._core.recovery._release_locks import ReleaseLocksInput
-from rescind._operator._connection import Server, ServerConnector, fetch_namespace_id
+from rescind._core.temporal_reads._namespace import fetch_namespace_id
+from rescind._operator._connection import Server, ServerConnector
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import get_short_name, open_ledger
 from rescind._operator._formatting import explain_lock

@@ -8,7 +8,8 @@ from rescind._core.ledger._report import build_report_from_ledger, strip_namespa
 from rescind._core.ledger._views import SagaExcerpt, SagaView
 from rescind._core.protocol._formatting import format_command
 from rescind._core.reconciliation._payloads import advise_on_step
-from rescind._operator._connection import Server, ServerConnector, fetch_namespace_id
+from rescind._core.temporal_reads._namespace import fetch_namespace_id
+from rescind._operator._connection import Server, ServerConnector
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import find_saga, get_short_name, open_ledger
 from rescind._operator._formatting import format_headline

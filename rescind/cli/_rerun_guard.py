@@ -10,7 +10,8 @@ from rescind._core.ledger._retention import PurgedSaga
 from rescind._core.ledger._views import SagaSummary
 from rescind._core.protocol._formatting import escape_control_characters, format_command
 from rescind._core.protocol._states import SagaState
-from rescind._operator._connection import Server, fetch_namespace_id
+from rescind._core.temporal_reads._namespace import fetch_namespace_id
+from rescind._operator._connection import Server
 from rescind._operator._errors import Stopped
 from rescind._operator._find_saga import open_ledger
 from rescind.cli._confirmation import require_confirmation

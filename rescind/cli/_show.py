@@ -23,13 +23,14 @@ from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._report import SagaReport
 from rescind._core.reports._wait_reader import count_calls, fetch_run_waits
 from rescind._core.reports._waits import Wait, format_waits
+from rescind._core.temporal_reads._namespace import fetch_namespace_id
 from rescind._core.temporal_reads._workflow_status import (
     describe_workflow,
     describe_workflow_or_none,
     format_run_status,
     is_run_open,
 )
-from rescind._operator._connection import Server, ServerConnector, fetch_namespace_id
+from rescind._operator._connection import Server, ServerConnector
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import find_saga, get_short_name, open_ledger
 from rescind._operator._formatting import format_stall, get_stall_label

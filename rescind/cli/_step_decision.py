@@ -18,7 +18,8 @@ from rescind._core.protocol._operator_input import returns_nothing
 from rescind._core.protocol._report import StepReport
 from rescind._core.protocol._states import RecordState
 from rescind._core.reconciliation._payloads import parse_operator_action
-from rescind._operator._connection import Server, ServerConnector, fetch_namespace_id
+from rescind._core.temporal_reads._namespace import fetch_namespace_id
+from rescind._operator._connection import Server, ServerConnector
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import find_saga, get_short_name, open_ledger
 from rescind._operator._formatting import format_headline, format_step_note, format_step_state

@@ -16,7 +16,8 @@ from temporalio.client import Client
 from temporalio.service import RPCError
 
 from rescind._core.protocol._formatting import escape_control_characters
-from rescind._operator._connection import ServerConnector, fetch_namespace_id
+from rescind._core.temporal_reads._namespace import fetch_namespace_id
+from rescind._operator._connection import ServerConnector
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import open_ledger
 from rescind._operator._mcp_changes import stop_on_mcp_error

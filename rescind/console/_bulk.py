@@ -15,6 +15,7 @@ from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._search import LabeledSaga, SagaSearch
 from rescind._core.protocol._operator_input import OperatorName, OperatorNote
+from rescind._core.temporal_reads._namespace import fetch_namespace_id
 from rescind._operator._bulk_resume import BulkResume, ResumeTarget, list_resume_targets
 from rescind._operator._bulk_retry import (
     BulkRetry,
@@ -26,7 +27,7 @@ from rescind._operator._bulk_retry import (
 )
 from rescind._operator._bulk_run import BulkResult, BulkRun, BulkTarget
 from rescind._operator._cases import CaseKind, compute_case_id, format_count, list_cases
-from rescind._operator._connection import Server, fetch_namespace_id
+from rescind._operator._connection import Server
 from rescind._operator._tool_names import resolve_ledger_tool
 from rescind.console._bulk_progress import BulkProgress
 from rescind.console._drafts import Draft

@@ -24,6 +24,7 @@ from tests.support.forked import CommandResult
 
 LONG_DEADLINES = {
     "rescind._core.alerts._facts._TIMEOUT_SECONDS": 60,
+    "rescind._core.temporal_reads._namespace._RPC_TIMEOUT": timedelta(seconds=60),
     "rescind._operator._connection._POLLER_RECHECKS": 120,
     "rescind._operator._connection.CONNECT_TIMEOUT_SECONDS": 60,
     "rescind._operator._connection.RPC_TIMEOUT": timedelta(seconds=60),

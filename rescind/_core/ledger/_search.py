@@ -149,6 +149,16 @@ class SagaSearch:
         """Return the ledger IDs of a workflow ID's newest sagas with this escaped key, which may be empty."""
         return await self._call(list[str], "list_saga_ids", namespace_id, workflow_id, key, limit)
 
+    async def list_execution_ids(
+        self, namespace_id: str, workflow_id: str, first_run_id: str | None, key: str | None
+    ) -> list[str]:
+        """Return the ledger IDs of the sagas in a workflow's latest execution, oldest first, even if they are purged.
+
+        `first_run_id` selects one start of the workflow ID, and the escaped `key` one saga.
+        """
+        workflow = f"{namespace_id}/{workflow_id}"
+        return await self._call(list[str], "list_execution_sagas", workflow, first_run_id, key)
+
     async def match(self, namespace_id: str | None, name: str, limit: int) -> list[str]:
         """Return the ledger ID of the saga that a ledger ID, a workflow ID or a saga ID names.
 

@@ -134,6 +134,23 @@ language sql stable as $$
         order by started desc limit row_limit))
 $$;
 
+-- The sagas, purged or not, of the latest execution that has one with this key, oldest first. Unless `first_run` is
+-- null, only the retries and cron runs of that start count. This reads all of the workflow ID's sagas.
+create or replace function list_execution_sagas(workflow text, first_run text, saga_key text) returns jsonb
+language sql stable as $$
+    with found as (
+        select * from (
+            select id, started from saga where is_under(id, workflow)
+            union all
+            select id, started from purged_saga where is_under(id, workflow)
+            offset 0) as every
+        where has_name(id, workflow, saga_key) and (first_run is null or split_part(execution_of(id), '@', 1) = first_run))
+    select jsonb_build_object('ids', array(
+        select id from found
+        where unkeyed_id(id) = (select unkeyed_id(id) from found order by started desc limit 1)
+        order by started))
+$$;
+
 -- The saga that a ledger ID, a workflow ID or a saga ID names. For a workflow ID, that is its latest execution's saga
 -- without a key. If there is none, the newest of that execution's sagas are returned.
 create or replace function match_sagas(namespace_id text, name text, row_limit int) returns jsonb

@@ -1,12 +1,13 @@
-"""`get_saga_report`: tells a workflow's caller what became of its saga, from Temporal's history.
+"""`get_saga_report`: tells a workflow's caller what became of its saga, from Temporal's history and the ledger.
 
 1. `_list_reports` visits the workflow's executions, which `_run_chain.py` finds, and their children.
 2. `_saga_traces.py` collects what each execution's history proves, including the runs that resets discarded.
 3. `_ReportBuilder` turns those facts into one report for each saga.
-4. `_combine_reports` reduces the reports to one.
+4. If the caller has passed the ledger, `_read_current_reports` brings each report up to date.
+5. `_combine_reports` reduces the reports to one.
 
 Missing evidence must never give a clean result. A history that has expired or lacks its key, and a saga that may have
-left no trace, therefore each add a report that is `INCOMPLETE` or `RUNNING`, and such a report wins in step 4.
+left no trace, therefore each add a report that is `INCOMPLETE` or `RUNNING`, and such a report wins in step 5.
 
 In this module, a saga is *unfinished* if the history does not show its end, whether or not it is past its pivot.
 """
@@ -26,15 +27,18 @@ from rescind._core.contract._models import Grade
 from rescind._core.contract._sentences import KEEP_TERMINATION_REASON
 from rescind._core.encryption._config import decode_failure_messages, get_workflow_converter
 from rescind._core.encryption._keys import EncryptionError
+from rescind._core.ledger._client import Ledger
 from rescind._core.protocol._keys import SagaId, escape_saga_key, parse_saga_id, prefix_with_saga_key
 from rescind._core.protocol._report import Outcome, SagaReport, list_grades, with_outcome, with_undo_status
 from rescind._core.protocol._saga_activities import AWAIT_DECISION_ACTIVITY
 from rescind._core.protocol._states import CLEARED_STATES
 from rescind._core.protocol._status import SagaStatus
+from rescind._core.reports._current_reports import CurrentReports
 from rescind._core.reports._history_steps import read_run, root_failure_message
 from rescind._core.reports._run_chain import fetch_previous_run, find_first_attempt, read_executions
 from rescind._core.reports._saga_traces import Execution, SagaTrace, parse_rollback_report
 from rescind._core.saga._registry import QUERY
+from rescind._core.temporal_reads._namespace import fetch_namespace_id
 from rescind._core.temporal_reads._saga_history import SagaHistory
 from rescind._core.temporal_reads._workflow_status import describe_workflow
 from rescind._temporal_compat import get_handle_client
@@ -69,11 +73,13 @@ class _FoundSaga:
         time: The time of its last event in nanoseconds, or 0 if the history has none.
         report: Its own report.
         was_retried: Whether a workflow retry has committed a saga with the same workflow ID and key.
+        is_unreadable: Whether the report only stands for a workflow whose history has expired or lacks its key.
     """
 
     time: int
     report: SagaReport
     was_retried: bool = False
+    is_unreadable: bool = False
 
     @property
     def is_superseded(self) -> bool:
@@ -82,8 +88,10 @@ class _FoundSaga:
         return self.was_retried and is_clean
 
 
-async def get_saga_report(handle: WorkflowHandle[Any, Any], *, key: str | None = None) -> SagaReport | None:
-    """Return the report of a workflow's saga as the workflow left it, however the workflow ended.
+async def get_saga_report(
+    handle: WorkflowHandle[Any, Any], *, key: str | None = None, ledger: Ledger | str | None = None
+) -> SagaReport | None:
+    """Return the report of a workflow's saga: as the workflow left it, or with `ledger`, as it is now.
 
     ```python
     try:
@@ -92,10 +100,13 @@ async def get_saga_report(handle: WorkflowHandle[Any, Any], *, key: str | None =
         report = await get_saga_report(handle)
     ```
 
-    The report comes from Temporal's history, so the caller needs neither the ledger nor a running worker. Unless the
-    history proves that the saga was undone or finally committed, the outcome is `INCOMPLETE`: after a termination, a
-    timeout or a failure after the block, for example, which the sweeper has yet to undo. If the report has a `pivot`,
-    an operator must finish the saga instead. `rescind show` has what happened later.
+    Without `ledger`, the report comes from Temporal's history alone. Unless the history proves that the saga was undone
+    or finally committed, the outcome is `INCOMPLETE`: after a termination, a timeout or a failure after the block, for
+    example, which the sweeper has yet to undo. If the report has a `pivot`, an operator must finish the saga instead.
+
+    With `ledger`, the report is that of `rescind show`. It includes the work of the sweeper, an operator's decisions
+    and a later undo, and it lists every step. Once Temporal has deleted the history, it covers the sagas of the
+    workflow's last retry or cron run, but not the separate sagas of its child workflows.
 
     Several sagas, including those of earlier runs and of child workflows, are `UNDONE` or `CANCELED` only if all were
     undone, and `COMPLETED` only if all committed. If one is `INCOMPLETE` or `RUNNING`, the report is of that one. If
@@ -112,18 +123,25 @@ async def get_saga_report(handle: WorkflowHandle[Any, Any], *, key: str | None =
         handle: The workflow. This function does not wait for it to close. With encryption, its client needs the keys.
         key: Report only the workflow's saga with this key. Runs before that saga's may have expired if you get the
             handle by workflow ID. Of them, only the failed attempts that its run retries are read.
+        ledger: An open `rescind.ledger.Ledger`, or its DSN, for which this call opens a connection. The login needs
+            the workers' role.
 
     Returns:
         The report, or None if the workflow is known to have opened no such saga.
 
     Raises:
-        temporalio.service.RPCError: The workflow does not exist, or the server is unavailable.
+        temporalio.service.RPCError: Neither Temporal nor the ledger knows the workflow, or the server is unavailable.
+        rescind.ledger.SagaPurged: The saga was purged from the ledger.
+        rescind.ledger.LedgerError: The ledger cannot be read.
     """
-    found = await _read_reports(handle, key and escape_saga_key(key))
+    if isinstance(ledger, str):
+        async with Ledger(ledger, connections=1) as opened:
+            return await get_saga_report(handle, key=key, ledger=opened)
+
+    escaped = key and escape_saga_key(key)
     # The key may be written as saga IDs show it, like the generated `+2`.
-    if key and key != escape_saga_key(key) and not any(saga.report.steps for saga in found):
-        found_as_written = [saga for saga in await _read_reports(handle, key) if saga.report.steps]
-        found = found_as_written or found
+    keys = [*dict.fromkeys((escaped, key))]
+    found = await (_read_current_reports(handle, keys, ledger) if ledger else _read_by_key(handle, keys))
     return _combine_reports(found)
 
 
@@ -137,6 +155,50 @@ async def get_refreshed_report(
     sagas = [replace(saga, report=await refresh(saga.report)) for saga in await _read_reports(handle, None)]
     relevant = [saga for saga in sagas if saga.report.steps or _get_name(saga.report) == handle.id]
     return _combine_reports(relevant or sagas)
+
+
+async def _read_by_key(handle: WorkflowHandle[Any, Any], keys: Sequence[str | None]) -> list[_FoundSaga]:
+    """Return the sagas with the first spelling of a key, unless only another spelling finds steps."""
+    first, *others = keys
+    found = await _read_reports(handle, first)
+    for key in others:
+        if not any(saga.report.steps for saga in found):
+            found = [saga for saga in await _read_reports(handle, key) if saga.report.steps] or found
+    return found
+
+
+async def _read_current_reports(
+    handle: WorkflowHandle[Any, Any], keys: Sequence[str | None], ledger: Ledger
+) -> list[_FoundSaga]:
+    """Like `_read_by_key`, with the ledger's reports. The ledger also stands in for each unreadable history."""
+    client = get_handle_client(handle)
+    current = CurrentReports(ledger, await fetch_namespace_id(client))
+
+    async def list_stored(workflow_id: str, first_run_id: str | None) -> list[_FoundSaga]:
+        for key in keys:
+            if reports := await current.list_reports(workflow_id, first_run_id, key or None):
+                return [_FoundSaga(0, report) for report in reports]
+        return []
+
+    run_id = handle.result_run_id or handle.run_id
+    try:
+        run = await describe_workflow(client, handle.id, run_id)
+    except RPCError as error:
+        is_deleted = error.status is RPCStatusCode.NOT_FOUND
+        if is_deleted and (stored := await list_stored(handle.id, handle.first_execution_run_id or run_id)):
+            return stored
+        raise
+
+    sagas: list[_FoundSaga] = []
+    for saga in await _read_by_key(handle, keys):
+        name = parse_saga_id(saga.report.saga)
+        if not saga.is_unreadable:
+            sagas.append(replace(saga, report=await current.refresh(saga.report)))
+        elif name.workflow_id == handle.id:
+            sagas += await list_stored(handle.id, run.raw_description.workflow_execution_info.first_run_id)
+        else:
+            sagas += await list_stored(name.workflow_id, name.first_run_id)
+    return sagas
 
 
 async def _read_reports(handle: WorkflowHandle[Any, Any], key: str | None) -> list[_FoundSaga]:
@@ -217,7 +279,8 @@ async def _list_reports(
             raise
         reason = f"the outcome is unknown, because the history is unreadable: {error}; `rescind show` has it"
         saga_id = str(SagaId(workflow_id, run_id, key=key or ""))
-        sagas.append(_FoundSaga(0, SagaReport(saga=saga_id, outcome=Outcome.INCOMPLETE, error=reason)))
+        report = SagaReport(saga=saga_id, outcome=Outcome.INCOMPLETE, error=reason)
+        sagas.append(_FoundSaga(0, report, is_unreadable=True))
     return sagas
 
 

@@ -6,7 +6,7 @@ import pytest
 from temporalio.api.workflowservice.v1 import DescribeNamespaceResponse
 from temporalio.service import RPCError, RPCStatusCode
 
-from rescind._operator._connection import fetch_namespace_id
+from rescind._core.temporal_reads._namespace import fetch_namespace_id
 
 
 def fail_once(message):

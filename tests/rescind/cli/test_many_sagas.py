@@ -13,9 +13,9 @@ from temporalio.worker import Worker
 
 from rescind._core.ledger._results import EffectAddress
 from rescind._core.protocol._states import OperatorAction, UndoOutcome
+from rescind._core.temporal_reads._namespace import fetch_namespace_id
 from rescind._operator import _bulk_retry
 from rescind._operator._bulk_retry import BulkRetry, list_retry_targets
-from rescind._operator._connection import fetch_namespace_id
 from rescind.cli import ExitCode, Server, Stopped
 from rescind.cli._app import app
 from rescind.ledger import Ledger, install

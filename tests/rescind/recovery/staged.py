@@ -35,10 +35,10 @@ from rescind._core.protocol._states import UndoOutcome
 from rescind._core.reconciliation._activities import create_reconciliation_activities
 from rescind._core.recovery._activities import create_recovery_activities
 from rescind._core.recovery._keep import create_keep_activities
+from rescind._core.temporal_reads._namespace import fetch_namespace_id
 from rescind._core.temporal_reads._workflow_status import describe_workflow_or_none
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind._core.worker._saga_activities import create_saga_activities
-from rescind._operator._connection import fetch_namespace_id
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import Ledger, install
 from rescind.saga import QUERY

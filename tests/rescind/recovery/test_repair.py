@@ -19,9 +19,9 @@ from rescind._core.protocol._locks import BLOCKED_FAILURE_TYPE
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind._core.recovery._keep import KeepSagaInput, KeepSagaWorkflow
 from rescind._core.reports._history_steps import Role
+from rescind._core.temporal_reads._namespace import fetch_namespace_id
 from rescind._core.temporal_reads._workflow_status import list_runs
 from rescind._core.worker._ledger import WorkerLedger
-from rescind._operator._connection import fetch_namespace_id
 from rescind._operator._submit import send_resolution
 from rescind.cli import Server
 from rescind.ledger import Ledger, LedgerBehind

@@ -12,8 +12,8 @@ from temporalio.exceptions import ApplicationError
 from rescind import Outcome, Saga, SagaRefused, StepFailed, UndoIncomplete
 from rescind._core.protocol._states import RecordState, SagaState
 from rescind._core.protocol._system_workflows import reconciliation_id
+from rescind._core.temporal_reads._namespace import fetch_namespace_id
 from rescind._core.temporal_reads._workflow_status import SagaWorkflowState, describe_saga_owner
-from rescind._operator._connection import fetch_namespace_id
 from rescind.ledger import Ledger
 from tests.rescind.adapters.steps.accounts import (
     FROZEN,

@@ -12,7 +12,7 @@ from temporalio.exceptions import ActivityError, ApplicationError
 
 from rescind import Grade, Outcome, Restoration, Saga, SagaReport, StepFailed, get_saga_report, undoable
 from rescind._core.ledger._report import build_report_from_ledger
-from rescind._operator._connection import fetch_namespace_id
+from rescind._core.temporal_reads._namespace import fetch_namespace_id
 from rescind.ledger import Ledger
 from tests.rescind.adapters.steps.accounts import (
     Accounts,
