@@ -18,6 +18,7 @@ from rescind.cli._mcp import PROXY_SETTINGS, proxy
 from rescind.cli._operator_app import create_operator_app
 from rescind.cli._options import HelpPanel
 from rescind.cli._overview import DESCRIPTION, handle_global_options
+from rescind.cli._replay import add_replay_command
 from rescind.cli._tools import list_packaged_tools
 
 
@@ -53,6 +54,7 @@ app.command(rich_help_panel=HelpPanel.DEVELOP)(init)
 app.command(rich_help_panel=HelpPanel.DEVELOP)(dev)
 app.command("tools", rich_help_panel=HelpPanel.DEVELOP)(list_packaged_tools)
 app.command("mcp", rich_help_panel=HelpPanel.DEVELOP, context_settings=PROXY_SETTINGS)(proxy)
+add_replay_command(app, get_ledger_dsn)
 add_doctor_command(app, connect_to_server, get_ledger_dsn)
 app.add_typer(ledger_app, name="ledger", rich_help_panel=HelpPanel.MAINTAIN)
 app.callback(invoke_without_command=True)(handle_global_options)

@@ -47,6 +47,7 @@ _SUMMARIES = {
     },
     HelpPanel.MAINTAIN: {
         "restored": "Repair the ledger after restoring a backup, or after an undetected failover.",
+        "replay": "Replay the open workflows with new code, before you deploy it.",
         "doctor": "Check Temporal, the ledger and the workers, and suggest fixes.",
         "ledger": "Install, verify, export or purge the ledger database.",
     },

@@ -77,15 +77,3 @@ def test_long_sagas(project: Path, stack_environment: dict[str, str]) -> None:
     for page in ("tools", "long-sagas"):
         write_files(f"docs/{page}.md", project)
     assert run_python(project, stack_environment, "-c", RUN_LONG_SAGAS) == "[1, 2, 3, 4, 5, 9, 10]\n[1]\n"
-
-
-@pytest.mark.usefixtures("ledger_dsn")
-def test_deploy_check_warns_of_a_mistyped_queue(tmp_path: Path, stack_environment: dict[str, str]) -> None:
-    write_files("docs/changes.md", tmp_path)
-    (tmp_path / "worker.py").write_text(
-        "from rescind import RescindPlugin\nfrom workflows.book_trip import BookTrip\n\n"
-        "PLUGIN, WORKFLOWS = RescindPlugin(), [BookTrip]\n"
-    )
-    warning, count = run_python(tmp_path, stack_environment, "replay.py", "ordres").splitlines()
-    assert "'ordres'" in warning
-    assert count.endswith(": 0, broken: 0")

@@ -14,7 +14,6 @@ from pathlib import Path
 from temporalio.client import Client
 
 from rescind.ledger import Ledger
-from tests.docs.pages import write_files
 from tests.support.faults.process import Process
 from tests.support.forked import ROOT, CommandResult
 from tests.system.applications.deploys.cells import Cell
@@ -62,7 +61,6 @@ class Version:
                 self.packages[queue].append(cell.package)
         (folder / "queues.json").write_text(json.dumps(self.packages))
         shutil.copy(Path(__file__).with_name("worker.py"), folder)
-        write_files(GUIDE, folder)
 
 
 class Deployment(AsyncExitStack):
@@ -109,9 +107,10 @@ class Deployment(AsyncExitStack):
             return CommandResult(*json.loads(await reader.read()))
 
     async def replay(self, version: Version) -> set[str]:
-        """Run the guide's program, and return the workflow IDs that it prints."""
-        async with self._create_process(version, "replay.log", "replay.py", *version.packages) as program:
+        """Run `rescind replay`, and return the workflow IDs that it prints."""
+        command = ("-m", "rescind", "replay", "worker.py", *version.packages)
+        async with self._create_process(version, "replay.log", *command) as program:
             code = await program.ended(3 * WAIT_SECONDS)
         named = set(re.findall(r"^(\S+) does not replay", program.log, re.M))
-        assert code == bool(named), program.log
+        assert code == (3 if named else 0), program.log
         return named

@@ -1,4 +1,4 @@
-"""A worker process for the copies of the shop in its folder. The guide's program imports it as `worker`."""
+"""A worker process for the copies of the shop in its folder."""
 
 import asyncio
 import json
@@ -28,7 +28,6 @@ PACKAGES: dict[str, list[str]] = json.loads(Path("queues.json").read_text())
 """The copies of the shop that use each task queue."""
 STEPS = {name: import_module(f"{name}.steps") for names in PACKAGES.values() for name in names}
 ORDERS = {name: import_module(f"{name}.orders").Order for name in STEPS}
-WORKFLOWS = [*ORDERS.values()]
 
 # The trial approves by itself. It also runs this worker on 0.7.0, which lacks the option.
 _NO_APPROVERS = (

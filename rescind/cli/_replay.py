@@ -1,0 +1,207 @@
+"""The `replay` command, which finds the workflows that new code would stall."""
+
+import asyncio
+import importlib.util
+import json
+import sys
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import redirect_stdout
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+from typing import Annotated, NoReturn
+
+import typer
+from rich.console import Console
+from rich.progress import MofNCompleteColumn, Progress
+from temporalio.client import Client, WorkflowHistory
+from temporalio.service import RPCError, RPCStatusCode
+
+from rescind._core.contract._errors import get_cause_message
+from rescind._core.ledger._report import workflow_id_from_ledger_id
+from rescind._core.ledger._search import SagaSearch
+from rescind._core.temporal_reads._namespace import fetch_namespace_id
+from rescind._core.temporal_reads._workflow_status import describe_workflow_or_none
+from rescind._operator._cases import format_count, get_namespace_id, list_cases
+from rescind._operator._connection import find_unpolled_task_types
+from rescind._operator._errors import ExitCode, Stopped
+from rescind._operator._find_saga import open_ledger
+from rescind.cli._exit import leave
+from rescind.cli._options import HelpPanel, JsonOption, print_json
+from rescind.cli._terminal import Text
+from rescind.cli._worker_capture import CapturedWorker, WorkerCapture
+
+_PROGRESS_LINE_INTERVAL = 100
+"""Without a terminal, a line reports the progress after each such number of workflows."""
+
+
+def add_replay_command(app: typer.Typer, ledger: Callable[[], str | None]) -> None:
+    """Add `replay` to `app`."""
+
+    # Everything after the program belongs to the program.
+    @app.command(rich_help_panel=HelpPanel.MAINTAIN, context_settings={"allow_interspersed_args": False})
+    def replay(
+        program: Annotated[
+            str, typer.Argument(metavar="PROGRAM", description="The file or module that runs your worker.")
+        ],
+        arguments: Annotated[
+            list[str] | None, typer.Argument(metavar="[ARGUMENTS]...", description="The program's arguments.")
+        ] = None,
+        *,
+        task_queues: Annotated[
+            list[str] | None,
+            typer.Option(
+                "--task-queue",
+                metavar="NAME",
+                description="Let the program go on until it has created a worker for this task queue. May be repeated.",
+            ),
+        ] = None,
+        as_json: JsonOption = False,
+    ) -> None:
+        """Replay the open workflows with new code, before you deploy it.
+
+        The worker's program runs until it starts a worker. Instead of polling, each
+        worker that exists by then replays the running workflows of its task queue, and
+        the stopped ones that an operator may still resume. Exits with 3 if any would break.
+        """
+        _require_program(program)
+        run = _Replay(ledger(), as_json=as_json)
+        capture = WorkerCapture(task_queues or (), run.replay_and_exit)
+        try:
+            with redirect_stdout(sys.stderr):  # the standard output is for the result
+                capture.run(program, arguments or ())
+        except SystemExit as stop:
+            if isinstance(stop.code, str):
+                typer.echo(stop.code, err=True)
+        found = f" It created workers for: {', '.join(capture.workers)}." if capture.workers else ""
+        raise Stopped(
+            f"{program} ended before it had started a worker for the workflows. Nothing was replayed.{found} Name the "
+            "program that runs your worker, with the arguments that it needs.",
+            ExitCode.BAD_INPUT,
+        )
+
+
+def _require_program(program: str) -> None:
+    if Path(program).is_file():
+        return
+    sys.path.insert(0, str(Path.cwd()))
+    is_name = all(part.isidentifier() for part in program.split("."))
+    if program.endswith(".py") or not (is_name and importlib.util.find_spec(program.partition(".")[0])):
+        raise Stopped(
+            f"{program} is neither a file nor a module. Nothing was replayed. Name the program that runs your worker, "
+            "as in `rescind replay worker.py`.",
+            ExitCode.BAD_INPUT,
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class _BrokenWorkflow:
+    workflow_id: str
+    run_id: str
+    error: str
+
+
+@dataclass(slots=True)
+class _QueueResult:
+    namespace: str
+    task_queue: str
+    replayed: int = 0
+    broken: list[_BrokenWorkflow] = field(default_factory=list[_BrokenWorkflow])
+
+
+class _Replay:
+    """One run of the command. It takes place inside the program's event loop, where the workers' clients live."""
+
+    def __init__(self, dsn: str | None, *, as_json: bool) -> None:
+        self._dsn = dsn
+        self._as_json = as_json
+        self._stdout = sys.stdout
+        self._output = Console(file=sys.stdout, soft_wrap=True, quiet=as_json)
+        self._notes = Console(stderr=True, soft_wrap=True)
+
+    async def replay_and_exit(self, workers: Sequence[CapturedWorker]) -> NoReturn:
+        """Replay, and end the process. An exception could be caught by the program, which would then go on."""
+        try:
+            code = await self._replay_all(workers)
+        except Stopped as stopped:
+            self._notes.print(Text(str(stopped)))
+            code = stopped.code
+        except RPCError as error:
+            self._notes.print(
+                Text(f"The replay is incomplete, because Temporal failed: {error}. Run it again.")
+            )
+            code = ExitCode.UNREACHABLE
+        except KeyboardInterrupt, asyncio.CancelledError:
+            code = ExitCode.INTERRUPTED
+        except Exception:  # noqa: BLE001  (see the docstring)
+            self._notes.print_exception()
+            code = ExitCode.OUR_BUG
+        self._stdout.flush()
+        leave(code)
+
+    async def _replay_all(self, workers: Sequence[CapturedWorker]) -> ExitCode:
+        if not workers:
+            raise Stopped(
+                "The program's first worker has no workflows. Nothing was replayed. Name the task queue of the "
+                "workflows with --task-queue.",
+                ExitCode.BAD_INPUT,
+            )
+        results = [await self._replay_queue(worker) for worker in workers]
+        if self._as_json:
+            with redirect_stdout(self._stdout):
+                print_json([asdict(result) for result in results])
+        return ExitCode.NOT_CLEAN if any(result.broken for result in results) else ExitCode.DONE
+
+    async def _replay_queue(self, captured: CapturedWorker) -> _QueueResult:
+        client = captured.worker.client
+        result = _QueueResult(client.namespace, captured.worker.task_queue)
+        place = f"the task queue {result.task_queue!r} in the namespace {result.namespace!r}"
+        runs = await self._list_runs(client, result.task_queue)
+        if not runs and "workflow" in await find_unpolled_task_types(client, result.task_queue, self._dsn):
+            self._notes.print(Text(f"Warning: no worker polls {place}. Check that this is your deployment."))
+
+        columns = (*Progress.get_default_columns(), MofNCompleteColumn())
+        is_hidden = self._as_json or not self._output.is_terminal
+        with Progress(*columns, console=self._output, transient=True, disable=is_hidden) as progress:
+            bar = progress.add_task("Replaying", total=len(runs))
+            histories = _fetch_histories(client, runs)
+            async with captured.create_replayer().workflow_replay_iterator(histories) as replays:
+                async for replay in replays:
+                    result.replayed += 1
+                    progress.advance(bar)
+                    if replay.replay_failure:
+                        self._note_broken(result, replay.history, replay.replay_failure)
+                    if is_hidden and result.replayed % _PROGRESS_LINE_INTERVAL == 0:
+                        self._notes.print(Text(f"Replayed {result.replayed:,} of {len(runs):,}."))
+        replayed = format_count(result.replayed, "workflow")
+        self._output.print(Text(f"Replayed {replayed} of {place}. Broken: {len(result.broken):,}."))
+        return result
+
+    def _note_broken(self, result: _QueueResult, history: WorkflowHistory, failure: Exception) -> None:
+        broken = _BrokenWorkflow(history.workflow_id, history.run_id, get_cause_message(failure))
+        result.broken.append(broken)
+        self._output.print(Text(f"{broken.workflow_id} does not replay: {broken.error}"))
+
+    async def _list_runs(self, client: Client, task_queue: str) -> dict[str, str]:
+        """Return the run ID of each running workflow, and of each stopped one that is past its pivot."""
+        namespace_id = await fetch_namespace_id(client)
+        async with open_ledger(self._dsn) as ledger:
+            ids = {
+                case.saga for case in await list_cases(ledger) if get_namespace_id(case.saga) == namespace_id
+            }
+            sagas = await SagaSearch(ledger).describe(sorted(ids))
+        runs: dict[str, str] = {}
+        for workflow_id in {workflow_id_from_ledger_id(saga.id) for saga in sagas if saga.pivot}:
+            run = await describe_workflow_or_none(client, workflow_id)
+            if run and run.task_queue == task_queue:
+                runs[workflow_id] = run.run_id
+        query = f"TaskQueue = {json.dumps(task_queue, ensure_ascii=False)} AND ExecutionStatus = 'Running'"
+        return runs | {run.id: run.run_id async for run in client.list_workflows(query)}
+
+
+async def _fetch_histories(client: Client, runs: dict[str, str]) -> AsyncIterator[WorkflowHistory]:
+    for workflow_id, run_id in runs.items():
+        try:
+            yield await client.get_workflow_handle(workflow_id, run_id=run_id).fetch_history()
+        except RPCError as error:
+            if error.status is not RPCStatusCode.NOT_FOUND:  # a deleted workflow cannot break
+                raise

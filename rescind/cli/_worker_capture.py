@@ -1,0 +1,127 @@
+"""Runs an application's worker program as far as its workers, and gives each a replayer with the same configuration.
+
+Only the program knows all of a worker's plugins, converters and interceptors. So it runs unchanged, while the public
+methods that start a `Worker` are replaced, and no worker ever polls.
+"""
+
+import asyncio
+import runpy
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, NoReturn
+from unittest import mock
+
+from temporalio.client import WorkflowHistory
+from temporalio.plugin import SimplePlugin
+from temporalio.worker import (
+    Interceptor,
+    Plugin,
+    Replayer,
+    Worker,
+    WorkflowReplayResult,
+)
+
+type _Results = AbstractAsyncContextManager[AsyncIterator[WorkflowReplayResult]]
+
+
+@dataclass(frozen=True, slots=True)
+class CapturedWorker:
+    """A worker that was never started, and the plugins that it has besides those of its client."""
+
+    worker: Worker
+    plugins: Sequence[Plugin]
+
+    def create_replayer(self) -> Replayer:
+        """Return a replayer with the configuration that the worker's plugins have produced."""
+        config: Any = self.worker.config(active_config=True)
+        client_config = config["client"].config(active_config=True)
+        plugins = [*self.worker.client.config()["plugins"], *self.plugins]
+        client_interceptors = [
+            each for each in client_config["interceptors"] if isinstance(each, Interceptor)
+        ]
+        return Replayer(
+            workflows=config["workflows"],
+            workflow_runner=config["workflow_runner"],
+            unsandboxed_workflow_runner=config["unsandboxed_workflow_runner"],
+            workflow_failure_exception_types=config["workflow_failure_exception_types"],
+            debug_mode=config["debug_mode"],
+            interceptors=[*client_interceptors, *config["interceptors"]],
+            namespace=self.worker.client.namespace,
+            data_converter=client_config["data_converter"],
+            header_codec_behavior=client_config["header_codec_behavior"],
+            plugins=[_RunContext(plugin) for plugin in plugins if isinstance(plugin, Plugin)],
+        )
+
+
+class WorkerCapture:
+    """Collects the workers that a program creates.
+
+    Attributes:
+        workers: The first worker with workflows of each task queue.
+    """
+
+    def __init__(
+        self,
+        task_queues: Collection[str],
+        take_over: Callable[[Sequence[CapturedWorker]], Awaitable[NoReturn]],
+    ) -> None:
+        """Call `take_over` when the program starts a worker, and has created one for each of `task_queues`."""
+        self.workers: dict[str, CapturedWorker] = {}
+        self._task_queues = task_queues
+        self._take_over = take_over
+        self._has_taken_over = False
+
+    def run(self, program: str, arguments: Sequence[str]) -> None:
+        """Run a file or a module as `python` would. This returns only if the program ends before `take_over`."""
+        create_worker = Worker.__init__
+
+        def create(worker: Worker, *args: Any, plugins: Sequence[Plugin] = (), **options: Any) -> None:
+            create_worker(worker, *args, plugins=plugins, **options)
+            if worker.config(active_config=True).get("workflows"):
+                self.workers.setdefault(worker.task_queue, CapturedWorker(worker, plugins))
+
+        async def enter(worker: Worker) -> Worker:
+            await self._take_over_if_complete()
+            return worker
+
+        async def leave(*_: object) -> None:
+            """The worker has not started, so it needs no shutdown."""
+
+        async def run(_: Worker) -> None:
+            await self._take_over_if_complete()
+            await asyncio.Event().wait()  # another task may yet create the missing workers
+
+        is_file = Path(program).is_file()
+        sys.argv = [program, *arguments]
+        sys.path.insert(0, str(Path(program).resolve().parent if is_file else Path.cwd()))
+        with mock.patch.multiple(Worker, __init__=create, __aenter__=enter, __aexit__=leave, run=run):
+            if is_file:
+                runpy.run_path(program, run_name="__main__")
+            else:
+                runpy.run_module(program, run_name="__main__", alter_sys=True)
+
+    async def _take_over_if_complete(self) -> None:
+        if self._has_taken_over:
+            await asyncio.Event().wait()  # this task must not go on as if its worker were running
+        if self.workers.keys() >= set(self._task_queues):
+            self._has_taken_over = True
+            await self._take_over([self.workers[queue] for queue in self._task_queues or self.workers])
+
+
+class _RunContext(SimplePlugin):
+    """Runs a replay inside a plugin's context, without applying the plugin's configuration a second time."""
+
+    def __init__(self, plugin: Plugin) -> None:
+        super().__init__(plugin.name())
+        self._plugin = plugin
+
+    def run_replayer(
+        self,
+        replayer: Replayer,
+        histories: AsyncIterator[WorkflowHistory],
+        next: Callable[[Replayer, AsyncIterator[WorkflowHistory]], _Results],  # noqa: A002  (Temporal's own name)
+    ) -> _Results:
+        return self._plugin.run_replayer(replayer, histories, next)
