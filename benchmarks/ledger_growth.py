@@ -146,7 +146,7 @@ class Probe:
                 "its undo": self.count(f"undo('{new}', 1, true)"),
             }
             if "has_id" not in flags:  # a step that conflicts with no later one has to read them all
-                reads["the oldest step's conflict"] = self.count(f"conflict_of(key('{name}', 1))")
+                reads["the oldest step's conflict"] = self.count(f"conflict_of(key('{name}', 1), null)")
             yield reads
 
     def measure_long_saga(self, title: str, size: int) -> dict[str, Reads]:

@@ -88,7 +88,7 @@ def test_conflict_is_found_under_any_path_of_two_large_locks(probe: Probe, share
     locks = {path: f"lock {number // 40}" for number, path in enumerate(paths)}
     commit_under_locks(probe, f"earlier {shared}", locks, resources=paths[::40])
     commit_under_locks(probe, f"later {shared}", {paths[shared]: "another spelling"})
-    [(conflict,)] = probe.connection.execute("select conflict_of(key(%s, 1))", [f"earlier {shared}"])
+    [(conflict,)] = probe.connection.execute("select conflict_of(key(%s, 1), null)", [f"earlier {shared}"])
     assert conflict == {"saga": f"ns/later {shared}/run"}
 
 
