@@ -4,6 +4,7 @@ import inspect
 import typing
 import warnings
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from types import SimpleNamespace
 from typing import Any
@@ -113,6 +114,25 @@ def read_framework_tool(tool: Any, deps: object, *, is_irreversible: bool = Fals
         raise ToolRefused(name, [problem])
     if hasattr(tool, "tool_call_schema"):
         return _read_langchain_tool(tool)
+    return _read_plain_tool(tool, name, deps)
+
+
+def read_argument_type(tool: Any, arguments: Mapping[str, object]) -> Any:
+    """Return the type of the object that a model passes to a framework's tool, or None if nothing declares it."""
+    if hasattr(tool, "tool_call_schema"):
+        if isinstance(tool.tool_call_schema, dict):
+            return None
+        return tool.get_input_schema()
+    try:
+        function = _read_plain_tool(tool, tool.name, deps=object())
+    except ToolRefused, PydanticUserError:
+        return None
+    if function.flattened and arguments.keys() != {function.flattened}:  # pydantic-ai accepts both forms
+        return function.arguments.model_fields[function.flattened].annotation
+    return function.arguments
+
+
+def _read_plain_tool(tool: Any, name: str, deps: object) -> FrameworkFunction:
     if hasattr(tool, "function_schema"):  # pydantic-ai
         schema = tool.function_schema
         function = _read_function(tool.function, name, tool.description, schema.json_schema, deps)
@@ -134,7 +154,10 @@ def _read_function(
         raise ToolRefused(
             name, ["calling a generator would not run it; wrap a function that returns its result"]
         )
-    signature = inspect.signature(function, eval_str=True)
+    try:
+        signature = inspect.signature(function, eval_str=True)
+    except NameError as error:
+        raise _make_annotation_error(name, error) from None
     parameters = list(signature.parameters.values())
     context = list[object]()
     if parameters and _is_context(parameters[0].annotation):
@@ -171,8 +194,19 @@ def _read_function(
     )
 
 
+def _make_annotation_error(name: str, error: NameError) -> ToolRefused:
+    problem = (
+        f"its annotations cannot be read ({error}); define or import that type before the tool is wrapped"
+    )
+    return ToolRefused(name, [problem])
+
+
 def _is_context(annotation: Any) -> bool:
-    return getattr(typing.get_origin(annotation) or annotation, "__name__", "") in _CONTEXT_TYPES
+    origin = typing.get_origin(annotation) or annotation
+    if isinstance(origin, typing.TypeAliasType):
+        with suppress(NameError):  # an ordinary argument's alias may name a type that is defined later
+            return _is_context(origin.__value__)
+    return getattr(origin, "__name__", "") in _CONTEXT_TYPES
 
 
 def _read_langchain_tool(tool: Any) -> FrameworkFunction:
@@ -189,7 +223,10 @@ def _read_langchain_tool(tool: Any) -> FrameworkFunction:
     )
     function = getattr(tool, "coroutine", None) or getattr(tool, "func", None)
     is_sync = function is not None and not is_async(function)
-    returns = typing.get_type_hints(function).get("return", Any) if function else Any
+    try:
+        returns = typing.get_type_hints(function).get("return", Any) if function else Any
+    except NameError as error:
+        raise _make_annotation_error(tool.name, error) from None
     call = raising.invoke if is_sync else raising.ainvoke
     return FrameworkFunction(
         tool.name,

@@ -6,8 +6,8 @@ day that its model first picks the tool. So a sub-agent's tools are not checked,
 after a step, which the refusal would undo. A rollback past such a tool alerts instead.
 
 A function that runs in the workflow and awaits something may write through declared steps alone. It is accepted at the
-start, and each of its calls is judged when it ends: it is listed as a call without an undo unless it has made a step or
-run a sub-agent. Any undeclared activity that it calls is listed under that activity's name.
+start, and each of its calls is judged when it ends: it is listed as a call without an undo unless it has made a step,
+run a sub-agent or called an activity. Such an activity is listed under its own name, unless it is a listed read.
 """
 
 import asyncio
@@ -22,9 +22,9 @@ from rescind._core.saga._model_calls import ModelCall
 from rescind._core.saga._model_writes import record_refusal
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._saga import Saga, get_current_saga, get_saga_context, saga_of_this_workflow
-from rescind._core.saga._state import SagaContext
+from rescind._core.saga._state import SagaContext, call_listener
 from rescind.agents._errors import agent_config_error
-from rescind.agents._state import OwnToolCall, enclosing_tool_calls
+from rescind.agents._state import OwnToolCall, enclosing_tool_calls, note_judged_work
 
 _FRAMEWORK_PACKAGES = frozenset(
     {"agents", "deepagents", "langchain", "langgraph", "pydantic_ai", "pydantic_ai_harness", "temporalio"}
@@ -69,6 +69,11 @@ def can_make_steps(function: Callable[..., object]) -> bool:
     return any(instruction.opname == "SEND" for instruction in dis.get_instructions(code))
 
 
+def may_write_through_steps(function: Callable[..., object]) -> bool:
+    """Return whether a tool's function is the application's own, and can make steps if it runs in the workflow."""
+    return not is_framework_function(function) and can_make_steps(function)
+
+
 def is_declared(activity: str) -> bool:
     """Return whether an activity or a Nexus operation has a declaration, even a retired one."""
     return activity in UNDOABLE_ACTIVITIES or _has_remote_declaration(activity)
@@ -94,11 +99,12 @@ def begin_own_call(name: str) -> Callable[[], None]:
     """Watch the tool function that the current task is about to run. Call the result when that function has ended."""
     call = OwnToolCall()
     enclosing_tool_calls.set((*enclosing_tool_calls.get(), call))
+    call_listener.set(note_judged_work)
     context = _find_tracking_saga(name)
     is_judged = context is not None and _is_judged_at_end(context, name)
 
     def end() -> None:
-        if context and is_judged and not (call.has_declared_work or context.closed):
+        if context and is_judged and not (call.has_judged_work or context.closed):
             context.track_call(name)
 
     return end

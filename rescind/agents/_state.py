@@ -229,9 +229,9 @@ def is_in_agent_run() -> bool:
 
 @dataclass(eq=False)
 class OwnToolCall:
-    """One call of an application's tool function. `has_declared_work` is set once it makes a step or runs an agent."""
+    """One call of an application's tool function. `has_judged_work` is set by its first step, activity or agent."""
 
-    has_declared_work: bool = False
+    has_judged_work: bool = False
 
 
 enclosing_tool_calls = ContextVar[tuple[OwnToolCall, ...]]("rescind_own_tool_calls", default=())
@@ -248,6 +248,7 @@ class AgentRun:
         deferred: Their deferred calls.
         delegations: The IDs of the run's calls to sub-agents, each with the workflow time at which it times out.
         is_nested: Whether it begins during another agent's run.
+        id: Identifies the run without keeping its saga alive.
     """
 
     response: ModelResponse = field(default_factory=ModelResponse)
@@ -255,6 +256,7 @@ class AgentRun:
     deferred: list[DeferredCall] = field(default_factory=list[DeferredCall])
     delegations: dict[str, float] = field(default_factory=dict[str, float])
     is_nested: bool = field(default_factory=is_in_agent_run)
+    id: object = field(default_factory=object)
 
     def begin_response(self) -> None:
         """Note that the model is asked again, and so sees the results of its calls."""
@@ -273,8 +275,8 @@ class AgentRun:
         """Attribute the calls of the block, and of tasks created in it, to this run."""
         with (
             mark_agent_run(),
-            _set_variable(enclosing_runs, (*enclosing_runs.get(), self)),
-            _set_variable(ModelResponse.source, lambda: self.response),
+            set_variable(enclosing_runs, (*enclosing_runs.get(), self)),
+            set_variable(ModelResponse.source, lambda: self.response),
             find_tool_functions_with(lambda: None),  # a sub-agent's hooks are not part of its parent's tool
         ):
             yield
@@ -286,13 +288,13 @@ enclosing_runs = ContextVar[tuple[AgentRun, ...]]("rescind_agent_runs", default=
 
 def mark_agent_run() -> AbstractContextManager[None]:
     """Attribute the steps of the block, and of tasks created in it, to an agent."""
-    _note_declared_work()
-    return _set_variable(step_listener, _note_agent_step)
+    note_judged_work()
+    return set_variable(step_listener, _note_agent_step)
 
 
 def find_tool_functions_with(find: Callable[[], ToolFunction | None]) -> AbstractContextManager[None]:
     """Let `find` say which tool function the block, or a task created in it, is running."""
-    return _set_variable(ToolFunction.source, find)
+    return set_variable(ToolFunction.source, find)
 
 
 def begin_tool_function(package: str) -> ToolFunction | None:
@@ -317,18 +319,20 @@ def _note_agent_step(context: SagaContext, record: Record) -> None:
     get_agent_steps(context).add(record.step)
     for run in enclosing_runs.get():
         run.steps.append((context, record))
-    _note_declared_work()
+    note_judged_work()
     if record.is_saga and is_in_tool_function(context):  # `Saga.step` notes the other writes
         note_model_write(context, lambda: record.state is RecordState.APPLIED)
 
 
-def _note_declared_work() -> None:
+def note_judged_work() -> None:
+    """Note that the current tool functions have done something that the saga judges by itself."""
     for call in enclosing_tool_calls.get():
-        call.has_declared_work = True
+        call.has_judged_work = True
 
 
 @contextmanager
-def _set_variable[T](variable: ContextVar[T], value: T) -> Generator[None]:
+def set_variable[T](variable: ContextVar[T], value: T) -> Generator[None]:
+    """Give a context variable this value in the block."""
     outer = variable.get()
     variable.set(value)
     try:

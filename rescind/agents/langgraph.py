@@ -31,20 +31,23 @@ of a graph's name. The agent runs in the workflow, so `model` must make its requ
 from `temporalio-deepagents` does.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from datetime import timedelta
 from typing import Any, cast
 from uuid import UUID
 
 from langchain_core.callbacks import AsyncCallbackHandler
-from langchain_core.messages import AIMessage
+from langchain_core.messages import AIMessage, ToolMessage
 from langchain_core.runnables import RunnableConfig
 from langchain_core.runnables.config import merge_configs, var_child_runnable_config
 from langchain_core.tools import BaseTool, StructuredTool
 from langgraph.graph import END, StateGraph
 from langgraph.prebuilt import ToolNode
+from langgraph.prebuilt.tool_node import ToolCallRequest
 from langgraph.pregel import Pregel
+from temporalio import workflow
 from temporalio.common import RetryPolicy
 from temporalio.langgraph import graph as registered
 
@@ -54,19 +57,33 @@ from rescind._core.saga._agent_frameworks import ActivityKind, activity_classifi
 from rescind._core.saga._model_calls import ToolFunction
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._saga import get_current_saga
+from rescind._temporal_compat import hook_langgraph_tools
 from rescind.agents._errors import GivenUp, agent_config_error
+from rescind.agents._function_calls import note_rejected_call, run_tool_function
 from rescind.agents._functions import build_function_definitions, index_tools
-from rescind.agents._langchain_messages import State, assign_message_ids, find_last_response, get_tool_calls
+from rescind.agents._langchain_messages import (
+    State,
+    assign_message_ids,
+    find_last_response,
+    get_messages,
+    get_tool_calls,
+)
 from rescind.agents._langgraph_nodes import (
     OUTCOME_KEY,
     TOOLS_NODE,
     UNTRACKED_NODE,
     LangChainCalls,
     ToolNodes,
+    get_tool_function,
     list_undeclared_tools,
 )
 from rescind.agents._outcome import AgentOutcome
-from rescind.agents._own_tools import begin_own_call, require_declared_tools, track_framework_tool
+from rescind.agents._own_tools import (
+    begin_own_call,
+    may_write_through_steps,
+    require_declared_tools,
+    track_framework_tool,
+)
 from rescind.agents._payloads import Function
 from rescind.agents._rich_output import unpack_output
 from rescind.agents._state import (
@@ -307,6 +324,35 @@ class _CallTracker(AsyncCallbackHandler):
 
     async def on_tool_error(self, *_: Any, run_id: UUID, **__: Any) -> None:
         await self.on_tool_end(run_id=run_id)
+
+
+async def _run_tool_call(request: ToolCallRequest, invoke: Callable[[], Awaitable[Any]]) -> Any:
+    """Run one call of a `ToolNode`, such as that of `create_agent`, which never receives the malformed ones."""
+    if not workflow.in_workflow():
+        return await invoke()
+    call, tool = request.tool_call, request.tool
+    messages = list[Any]()
+    with suppress(KeyError, AttributeError):  # the application's state may keep them elsewhere
+        messages = get_messages(request.state)
+    response = find_last_response({"messages": messages})
+    if any(isinstance(each["args"], str) for each in get_tool_calls(response)):
+        note_rejected_call()
+
+    def refuse(message: str) -> ToolMessage:
+        return ToolMessage(message, name=call["name"], tool_call_id=call["id"], status="error")
+
+    if tool and _SAGA_TOOL_TAG not in (tool.tags or ()) and may_write_through_steps(get_tool_function(tool)):
+        goals = (each.id for each in reversed(messages) if getattr(each, "type", None) == "human")
+        run = next(goals, None) or object()
+        result = await run_tool_function(tool, call["args"], run=run, invoke=invoke, refuse=refuse)
+    else:
+        result = await invoke()
+    if isinstance(result, ToolMessage) and result.status == "error":
+        note_rejected_call()
+    return result
+
+
+hook_langgraph_tools(_run_tool_call)
 
 
 class _NullCache(dict[str, Any]):

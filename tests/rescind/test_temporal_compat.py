@@ -89,7 +89,10 @@ OPTIONAL_HOOKS = {
     "patch_openai_model_input",
     "hook_openai_runs",
     "hook_openai_tools",
+    "hook_langgraph_tools",
+    "hook_pydantic_ai_validation",
     "get_openai_tool_call",
+    "_wrap_method",
 }
 """These have checks of their own, or do nothing on an SDK that has changed."""
 PUBLIC_NAMES = (

@@ -390,6 +390,12 @@ def build_declared_model(model: type[BaseModel]) -> type[BaseModel] | None:
         return create_model(model.__name__, **fields) if fields else None
 
 
+def build_value_model(name: str, kind: Any) -> type[BaseModel]:
+    """Return a request model with one field, whose JSON can be checked like an activity's argument of this type."""
+    fields: dict[str, Any] = {name: (Annotated[Any, _DecodableAs(kind, kind)], ...)}
+    return create_model("Request", **fields)
+
+
 def _is_serialized_result(value: object) -> bool:
     """Return whether a value is the JSON of a `_Result` or a `_ResultWithState`, and not a bare return value."""
     if not isinstance(value, dict):

@@ -62,6 +62,11 @@ _TOOL_MODULE_PATTERN = re.compile(
 _moments = itertools.count()
 """Orders responses and refusals. Workflows share it, so only the order of two values is the same on replay."""
 
+FunctionWrites = list[tuple[AnyTool, JsonValue]]
+
+function_writes = ContextVar[FunctionWrites | None]("rescind_function_writes", default=None)
+"""Set by an adapter around a tool function, to collect the tools and requests that it is not free to repeat."""
+
 given_arguments = ContextVar[tuple[JsonValue, str]]("rescind_given_arguments", default=(None, ""))
 """The arguments that the model gave, and their text.
 
@@ -166,7 +171,7 @@ class ModelCall:
         is_skipped: Whether it was not run because of its arguments, or because another call of the response failed.
         is_permanent: Whether the model chose a request that matches `stands_if`, which makes the call irreversible.
         is_message: Whether its tool has `stands_if`, so that it waits for the response's other reversible calls.
-        is_own_code: Whether the application's tool function chose its request, which is then never taken for a repeat.
+        is_own_code: Whether the application's tool function chose its request, so that it is compared with no step.
         is_planned: Whether it belongs to no agent's run, because a plan, an MCP client or the commit makes it.
     """
 
@@ -194,6 +199,12 @@ class ModelCall:
             return cls(_get_response(context, number=0))
         _calling_tasks.set(_calling_tasks.get() | {found.function_task})
         return replace(found, kind=None, earlier_tasks=_calling_tasks.get())
+
+    @classmethod
+    def in_latest_response(cls, context: SagaContext) -> ModelCall:
+        """Return a call that an adapter has seen in its framework, and that is not itself a step."""
+        requests = ModelResponse.count(context)
+        return cls(_get_response(context, requests), requests=requests)
 
     @classmethod
     def find(cls, context: SagaContext) -> ModelCall | None:
@@ -281,30 +292,39 @@ class ModelCall:
 
         Two coffees, or a mode that is set back, look like a slip that pays twice. Only the model knows which it is.
         """
+        if self.is_own_code and not tool.allow_repeats and (writes := function_writes.get()) is not None:
+            writes.append((tool, request))
         if self.is_own_code or self.is_planned or not Patch.CHECK_MODEL_WRITES.is_active_for(context.key):
             return
-        writes = context.model_writes
         request = fill_defaults(tool, request)
-        is_meant = self._use_refusal(context, tool, request) or tool.allow_repeats
-        step = None if is_meant else writes.find_equal_step(context.records, tool, request)
-        if not record_refusal("repeat", is_refused=step is not None):
+        step = (
+            None
+            if tool.allow_repeats
+            else context.model_writes.find_equal_step(context.records, tool, request)
+        )
+        self.question_repeat(context, tool.name, request, step)
+
+    def question_repeat(self, context: SagaContext, tool: str, request: JsonValue, step: str | None) -> None:
+        """Raise `SagaRefused` if an equal call has made `step`, unless the model has read such a refusal."""
+        is_meant = self._use_refusal(context, tool, request)
+        if not record_refusal("repeat", is_refused=step is not None and not is_meant):
             return
-        name = format_tool_name(tool.name)
+        name = format_tool_name(tool)
         self.is_skipped = True
         self.note_failure(context, name)
-        refusal = RefusedRepeat(tool.name, request, next(_moments), ModelResponse.count(context))
-        writes.refused_repeats.append(refusal)
+        refusal = RefusedRepeat(tool, request, next(_moments), ModelResponse.count(context))
+        context.model_writes.refused_repeats.append(refusal)
         raise SagaRefused(
             f"{name} was not run, because {step or 'an earlier step'} has already made the same call. Only if you need "
             "it once more, such as for a second item or to set a value back, call it again, and it will run"
         )
 
-    def _use_refusal(self, context: SagaContext, tool: AnyTool, request: JsonValue) -> bool:
+    def _use_refusal(self, context: SagaContext, tool: str, request: JsonValue) -> bool:
         """Use up one refusal of an equal call that preceded this call's response, and return whether there was one."""
         refusals = context.model_writes.refused_repeats
         for refusal in refusals:
             is_later = self.response.begun > refusal.moment or self.requests > refusal.requests
-            if is_later and (refusal.tool, refusal.request) == (tool.name, request):
+            if is_later and (refusal.tool, refusal.request) == (tool, request):
                 refusals.remove(refusal)
                 return True
         return False

@@ -136,11 +136,28 @@ async def with_context(ctx: RunContextWrapper[str], day: date) -> str:
     return ctx.context
 
 
-@pytest.mark.parametrize("function", [PydanticTool(with_deps), function_tool(with_context)])
+type Context = RunContext[str]
+
+
+async def with_alias(ctx: Context, day: date) -> str:
+    return ctx.deps
+
+
+@pytest.mark.parametrize("function", [PydanticTool(with_deps), function_tool(with_context), with_alias])
 async def test_tool_with_context_receives_deps_and_is_rejected_without_them(function: Any) -> None:
     assert (await run(wrap(function, deps="client"), day="2027-01-10")).result.value == "client"
     with pytest.raises(ToolRefused, match="deps="):
         wrap(function)
+
+
+def test_type_that_is_not_yet_defined_is_named() -> None:
+    async def book_later(day: date) -> Booking: ...
+
+    with pytest.raises(ToolRefused, match="Booking"):
+        wrap(book_later)
+
+    class Booking(BaseModel):
+        """Defined too late."""
 
 
 async def test_async_undo_wrapped_in_lambda_is_awaited() -> None:
