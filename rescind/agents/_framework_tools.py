@@ -127,7 +127,7 @@ def read_argument_type(tool: Any, arguments: Mapping[str, object]) -> Any:
         function = _read_plain_tool(tool, tool.name, deps=object())
     except ToolRefused, PydanticUserError:
         return None
-    if function.flattened and arguments.keys() != {function.flattened}:  # pydantic-ai accepts both forms
+    if function.flattened and list(arguments) != [function.flattened]:  # pydantic-ai accepts both forms
         return function.arguments.model_fields[function.flattened].annotation
     return function.arguments
 
