@@ -201,7 +201,7 @@ async def start_half_refunded_order(case: Case) -> str:
 
 async def test_unrepeated_undo_alerts_once_and_only_a_warned_retry_repeats_it(case: Case) -> None:
     order, views = await start_half_refunded_order(case), case.views
-    await case.run("retry", CHARGE, code=3)  # the provider is still down
+    await case.run("retry", CHARGE, "--yes", code=3)  # the provider is still down
     del FAULTS[order]
     words = ("retry", case.handle.id, CHARGE)
 

@@ -165,7 +165,7 @@ class Order:
             commands = list_commands((await self.views.run(*shlex.split(commands["show"])[1:])).out)
         command = commands[verb]
         _, *words = (placeholders.get(word.strip('"'), word) for word in shlex.split(command))
-        result = await self.views.run(*words)
+        result = await self.views.run_on_terminal(*words)
         assert result.code == (3 if verb == "undo" else 0), result
         if verb == "resume":
             self.handle = self.views.app.client.get_workflow_handle(self.handle.id)

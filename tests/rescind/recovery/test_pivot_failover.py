@@ -103,7 +103,9 @@ class Order:
             script = [HOLD, ["log", "held"], ["wait", "ship"], ship, PASSED, WAIT, FAIL]
         if self.ending == "declined":
             self.world.plan["make ship"] = ["refuse"]
-        saga = scripted.saga(*script, pivot=pivot, approved=[SHIP_PART.name])
+        saga = scripted.saga(
+            *script, pivot=pivot, approved=[SHIP_PART.name], read_only_calls=["log_scripted_line"]
+        )
         self.handle = await scripted.start(self.desk, self.world, saga)
         await (self.desk.alerts(self.handle, 1) if self.decision else until_called(self.world, "held"))
 
