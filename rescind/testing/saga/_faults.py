@@ -95,10 +95,10 @@ class Fault(StrEnum):
       resends, which are not applied. That and the lookup's outage end after five requests or 20 seconds.
 
       A run with an HTTP error appears in `SagaCheck.points` only if it fails, and fails only if the step's own effect
-      is wrong. It is left out if a write is repeated with the same key, such as `Idempotency-Key` or `ClientToken`,
-      because public fakes ignore those keys. If it times out, it is left out with all that have not started. But if a
-      compensation ignores its error and the lookup never confirms the undo, the run fails despite a timeout or an
-      alert, unless `leftovers` or `told` excuses it.
+      is wrong. It is left out if a write is repeated with the same key, such as `Idempotency-Key` or AWS's
+      `ClientToken`, because public fakes ignore those keys. A header that only correlates logs is no key. If the run
+      times out, it is left out with all that have not started. But if a compensation ignores its error and the lookup
+      never confirms the undo, the run fails despite a timeout or an alert, unless `leftovers` or `told` excuses it.
 
     Leave out `REPEATED` and `REPEATED_REQUEST_LOST` if the application never sees the same input twice.
 

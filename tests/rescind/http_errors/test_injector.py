@@ -70,13 +70,22 @@ def test_lookup_fails_only_after_the_lost_response_and_for_five_requests():
     assert [look_up(None) for _ in range(6)] == [503] * 5 + [200]
 
 
+SIGNED_FOR_AWS = {"X-Amz-Date": "20300101T000000Z"}
+
+
 @pytest.mark.parametrize(
     ("headers", "body", "is_repeated"),
     [
         ({"Idempotency-Key": "k"}, "", True),
-        ({}, "Action=CreateVolume&ClientToken=k", True),
-        ({}, '{"clientToken": "k"}', True),
-        ({}, "<CallerReference>k</CallerReference>", True),
+        ({"Repeatability-Request-ID": "k"}, "", True),
+        ({"PayPal-Request-Id": "k"}, "", True),
+        (SIGNED_FOR_AWS, "Action=CreateVolume&ClientToken=k", True),
+        (SIGNED_FOR_AWS, '{"clientToken": "k"}', True),
+        (SIGNED_FOR_AWS, "<CallerReference>k</CallerReference>", True),
+        ({"x-ms-client-request-id": "k"}, "", False),
+        ({"X-Request-Token": "k"}, "", False),
+        (SIGNED_FOR_AWS | {"Client-Request-Id": "k"}, "", False),
+        ({}, '{"client_token": "k"}', False),
         ({}, '{"order": "k"}', False),
     ],
 )

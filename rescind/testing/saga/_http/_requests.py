@@ -15,11 +15,16 @@ _AWS_READ_PREFIXES = ("BatchGet", "Describe", "Get", "List", "Query", "Scan")
 
 _AWS_ACTION = re.compile(r"Action=(\w+)")
 
-_KEY_NAME = re.compile(
-    r"(?i)idempotency[-_]?(key|token)|(client|request|creation)[-_]?token|(client|creator|paypal)[-_]?request[-_]?id"
-    r"|caller[-_]?reference|deduplication[-_]?id"
+_KEY_NAME = re.compile(r"(?i)idempotenc[ey][-_]?(key|token)|(paypal|repeatability)[-_]?request[-_]?id")
+"""The names that mean an idempotency key at every provider."""
+
+_AWS_KEY_NAME = re.compile(
+    _KEY_NAME.pattern + r"|(client|request|creation)[-_]?token|(client|creator)RequestId|CallerReference"
+    r"|DeduplicationId"
 )
-"""Matches `Idempotency-Key`, and the names that AWS and PayPal give such a key, such as `ClientToken`."""
+"""Those, and AWS's names for a key. Elsewhere, such a name can be a credential or only correlate logs."""
+
+_AWS_SIGNATURE_HEADER = "x-amz-date"
 
 
 class Failure(Enum):
@@ -81,14 +86,15 @@ class Request:
         parts = urlsplit(str(url))
         text = _to_text(body)
         fields = {_to_text(name).lower(): _to_text(value) for name, value in headers.items()}
-        key = next((value for name, value in fields.items() if _KEY_NAME.search(name)), "")
+        key_name = _AWS_KEY_NAME if _AWS_SIGNATURE_HEADER in fields else _KEY_NAME
+        key = next((value for name, value in fields.items() if key_name.search(name)), "")
         return cls(
             method=method.upper(),
             host=parts.netloc,
             path=parts.path or "/",
             operation=_find_aws_operation(fields, text),
             identity=(parts.query, key or text),
-            has_key=bool(key or _KEY_NAME.search(parts.query) or _KEY_NAME.search(text)),
+            has_key=bool(key or key_name.search(parts.query) or key_name.search(text)),
         )
 
     @property
@@ -104,7 +110,7 @@ class Request:
 
 def _find_aws_operation(headers: Mapping[str, str], body: str) -> str:
     """Read the operation from a signed request of AWS's JSON or query protocol, which send everything to one path."""
-    if "x-amz-date" not in headers:
+    if _AWS_SIGNATURE_HEADER not in headers:
         return ""
     action = _AWS_ACTION.match(body)
     return action[1] if action else headers.get("x-amz-target", "").rpartition(".")[2]
