@@ -85,13 +85,15 @@ def rescind_check_tool(rescind_test_ledger: str) -> Callable[..., Awaitable[Any]
 def rescind_check_saga(
     rescind_test_temporal: str, request: pytest.FixtureRequest
 ) -> Callable[..., Awaitable[Any]]:
-    """Return `check_saga`, bound to the session's server. Its progress messages bypass output capture."""
+    """Return `check_saga`, bound to the session's server. Its progress and results bypass output capture."""
     terminal = request.config.pluginmanager.get_plugin("terminalreporter")
+    line_breaks = iter("\n")  # the first message ends pytest's line of dots
 
     def print_progress(message: str) -> None:
         if terminal:
             with _suspend_pytest_capture(request.config):
-                terminal.write_line(f"\n{message}")
+                terminal.write_line(next(line_breaks, "") + message)
+                terminal.flush()
 
     check_saga = import_module("rescind.testing").check_saga
     return partial(check_saga, temporal=rescind_test_temporal, say=print_progress)

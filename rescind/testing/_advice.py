@@ -56,8 +56,69 @@ def explain_missed_effect(tool: AnyTool) -> str:
     return get_step_kind(tool).note_exclusions(
         tool,
         f"The lookup missed the effect. If the provider's reads lag, {statement}: declare its longest delay. "
-        "Otherwise make the lookup search for what the call writes",
+        "Otherwise make the lookup search for what the call writes, and check that the call stores what it searches by",
     )
+
+
+def explain_unsent_key() -> str:
+    """Advise on an activity that never asked for the key by which its lookup searches."""
+    return (
+        "The call never reads `idempotency_key()`, so the lookup, which searches by that key, cannot find its effect. "
+        "Send the key with the call, in a field that the provider keeps"
+    )
+
+
+def explain_partial_search() -> str:
+    """Advise on a lookup that finds a call only among few records."""
+    return (
+        "The lookup reads only part of the records, such as the first page of a list. Let the provider filter by the "
+        "key, or read every page"
+    )
+
+
+def explain_broad_lookup() -> str:
+    """Advise on a lookup that takes another record for the call's effect."""
+    return (
+        "The lookup is too broad. Store the idempotency key with the effect and search by it, or compare every "
+        "argument that tells the call's record from others"
+    )
+
+
+def explain_lookup_beyond_key() -> str:
+    """Advise on a lookup that reads the key, but finds an effect which has another."""
+    return (
+        "The lookup does not search by the key alone. Compare the key of each record, and check that the provider "
+        "knows the filter. If the lookup is meant to search by an argument too, declare `lookup_by_key=False`"
+    )
+
+
+def explain_lookup_error_for_nothing() -> str:
+    """Advise on a lookup that raises an error if there is nothing to find."""
+    return (
+        "Make the lookup return None, or `Absent()` in a `Tool`, if the provider has no such record, as after a 404 or "
+        "an empty list. Let only other errors propagate"
+    )
+
+
+def explain_lookup_error_for_effect() -> str:
+    """Advise on a lookup that raises an error if there is an effect."""
+    return "Make the lookup return what the call returned for a record that exists"
+
+
+def explain_empty_lookup_result() -> str:
+    """Advise on a lookup that answers with a false value if there is nothing to find."""
+    return "Rescind cannot tell whether such a value is the call's result, so a lost request would need an operator"
+
+
+def explain_lookup_result_type() -> str:
+    """Advise on a lookup whose value cannot serve as the call's result."""
+    return "Make the lookup return what the call returns, because the workflow and the compensation receive it instead"
+
+
+def explain_operator_despite_lookup(cause: str) -> str:
+    """Quote why a step that has a lookup was left to an operator."""
+    first_line = cause.partition("\n")[0].removesuffix(".")
+    return f"An operator was needed although the step has a lookup: {first_line}"
 
 
 def explain_undeclared_write() -> str:
@@ -124,15 +185,24 @@ def explain_repeated_undo(tool: AnyTool | None) -> str:
     return f"{advice}. Otherwise declare `undo_idempotent=False`"
 
 
-def explain_broken_undo(step: str, error: str, *, is_unconfirmed: bool) -> str:
-    """Advise on a compensation that is retried in vain. `is_unconfirmed` means that it returned."""
+def explain_broken_undo(step: str, error: str) -> str:
+    """Advise on a compensation that is retried in vain."""
     first_line = error.partition("\n")[0].removesuffix(".")
-    advice = f"The undo of {step} does not succeed: {first_line}"
-    if not is_unconfirmed:
-        return advice
+    return f"The undo of {step} does not succeed: {first_line}"
+
+
+def explain_unconfirmed_undo(step: str, error: str, *, is_idle: bool) -> str:
+    """Advise on a compensation whose lookup still finds the effect. `is_idle` means that it changed nothing."""
+    slow = "If the provider only needs longer, raise `verify_within` and `patience`"
+    if is_idle:
+        return (
+            f"The compensation of {step} returned, but changed nothing, so the lookup rightly still finds the effect. "
+            "Make it undo the call's work, check its response, and send its own idempotency key instead of the "
+            f"call's. {slow}"
+        )
     return (
-        f"{advice}. Make the lookup return None for an effect that was undone, such as a refunded payment, and check "
-        "that the compensation undoes it. If the provider only needs longer, raise `verify_within` and `patience`"
+        f"{explain_broken_undo(step, error)}. Make the lookup return None for an effect that was undone, such as a "
+        f"refunded payment, and check that the compensation undoes all of it. {slow}"
     )
 
 
@@ -245,6 +315,25 @@ def explain_lost_work_without_call(tool: AnyTool) -> str:
     return (
         f"The lookup finds the effect of another call. Store `call.key` with the effect and {_SEARCH_BY_KEY}"
     )
+
+
+def explain_shared_record(tool: AnyTool) -> str:
+    """Advise on a compensation that removed or overwrote a record on which a later saga had committed."""
+    if tool.effect_id:
+        return (
+            "`effect_id` is false: it must return one ID for all calls that share a record. For a value that the call "
+            "overwrites, name the record in `acts_on`, and declare `detect_conflicts=True`"
+        )
+    problem = "`detect_conflicts=False` is false, because both" if tool.detect_conflicts is False else "Both"
+    return (
+        f"{problem} sagas rely on one record, and nothing tells Rescind so. If the call gets or creates it, declare "
+        "`effect_id`. If it overwrites a value, name the record in `acts_on`, and declare `detect_conflicts=True`"
+    )
+
+
+def explain_undo_of_both(_tool: AnyTool) -> str:
+    """Advise on a compensation that also removed the separate effect of a later call."""
+    return f"The compensation also removed the later call's effect, so {_NARROW_UNDO}"
 
 
 def explain_second_effect(tool: AnyTool) -> str:

@@ -20,12 +20,14 @@ class UndoHistory:
         errors: The latest error of each that was retried and has not succeeded. An unconfirmed undo counts as an error.
         seconds: For each of those that was then left to an operator, the time since its first attempt began.
         succeeded: Those that have undone an effect.
+        effective: Those during which the external state has changed, among the steps that have changed it too.
     """
 
     def __init__(self) -> None:
         self.errors = dict[str, str]()
         self.seconds = dict[str, float]()
         self.succeeded = set[str]()
+        self.effective = set[str]()
         self._started = dict[str, float]()
         self._is_closed = False
 
@@ -53,7 +55,16 @@ class UndoHistory:
 
     def explain(self) -> str:
         """Quote the error of each compensation that was retried in vain."""
-        return ". ".join(_explain(undo, error) for undo, error in self.errors.items())
+        return ". ".join(map(self.explain_undo, self.errors))
+
+    def explain_undo(self, undo: str) -> str:
+        """Quote the error of one of those. If its lookup did not confirm it, the state shows which is wrong."""
+        error = self.errors[undo]
+        step = undo.removeprefix(UNDO_PREFIX)
+        if not error.startswith(UNCONFIRMED_UNDO_PREFIX):
+            return _advice.explain_broken_undo(step, error)
+        is_idle = step in self.effective and undo not in self.effective
+        return _advice.explain_unconfirmed_undo(step, error, is_idle=is_idle)
 
 
 def _is_own_failure(error: ApplicationError) -> bool:
@@ -65,18 +76,13 @@ def _is_own_failure(error: ApplicationError) -> bool:
     return isinstance(attempt, FailedAttempt) and attempt.state is RecordState.UNDOING
 
 
-def _explain(undo: str, error: str) -> str:
-    is_unconfirmed = error.startswith(UNCONFIRMED_UNDO_PREFIX)
-    return _advice.explain_broken_undo(undo.removeprefix(UNDO_PREFIX), error, is_unconfirmed=is_unconfirmed)
-
-
 def find_broken_undos(histories: Iterable[UndoHistory]) -> dict[str, str]:
     """Return the advice for each compensation that was retried in vain, and has succeeded in no run."""
     histories = list(histories)
     succeeded = {undo for history in histories for undo in history.succeeded}
     return {
-        undo: _explain(undo, error)
+        undo: history.explain_undo(undo)
         for history in histories
-        for undo, error in history.errors.items()
+        for undo in history.errors
         if undo not in succeeded
     }

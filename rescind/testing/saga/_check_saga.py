@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import math
 import os
 import time
 import uuid
@@ -20,18 +19,20 @@ from temporalio.worker import Worker
 
 from rescind._core.ledger._development import assume_development
 from rescind._core.plugin._plugin import RescindPlugin
+from rescind._core.plugin._worker_setup import get_worker_setup
 from rescind._temporal_compat import get_workflow_name, is_dynamic_workflow
 from rescind.testing import _advice
 from rescind.testing._temporal import own_temporal
 from rescind.testing.saga._broken_undos import find_broken_undos
 from rescind.testing.saga._expected_state import ExpectedState
 from rescind.testing.saga._exploration import FaultExplorer
-from rescind.testing.saga._faults import STEP_FAULTS, UNDO_FAULTS, Fault
-from rescind.testing.saga._http._plan import list_unreached_steps, plan_http_runs
+from rescind.testing.saga._faults import Fault
+from rescind.testing.saga._http._plan import list_unreached_steps
 from rescind.testing.saga._http._transports import TRANSPORTS
 from rescind.testing.saga._http._verdicts import HttpFindings, judge_http_runs
-from rescind.testing.saga._names import INJECTED_PREFIX
+from rescind.testing.saga._names import INJECTED_PREFIX, UNDO_PREFIX
 from rescind.testing.saga._patience import Patience
+from rescind.testing.saga._progress import Progress
 from rescind.testing.saga._results import TIMEOUT_ADVICE, Point, RunVerdict, SagaCheck, SagaNotTried
 from rescind.testing.saga._run_evaluator import FaultRunEvaluator, find_change_causes
 from rescind.testing.saga._runner import (
@@ -45,9 +46,6 @@ from rescind.testing.saga._runner import (
 _LOG = logging.getLogger(__name__)
 
 _ACTIVITY_THREADS = 64
-
-_IN_FLIGHT_WAIT_SECONDS = 12.0
-"""How long a Rescind tool waits for in-flight calls after a worker crash."""
 
 _ALL_FAULTS = tuple(Fault)
 
@@ -71,6 +69,7 @@ async def check_saga(
     long_lived: bool = False,
     told: Callable[[Point], bool] | None = None,
     faults: Collection[Fault] = _ALL_FAULTS,
+    model_requests: bool = False,
     at_a_time: int = 12,
     patience: timedelta = timedelta(minutes=1),
     say: Callable[[str], object] = _LOG.info,
@@ -99,6 +98,7 @@ async def check_saga(
       effect.
     - A compensation's response was lost, and Rescind could not safely repeat it.
     - A compensation used up its retries and succeeded in no run, so that its step always needed an operator.
+    - A step needed an operator although it has a lookup. The line quotes the cause.
 
     Args:
         workflow: The workflow class.
@@ -124,12 +124,15 @@ async def check_saga(
         told: Returns whether the application itself alerted someone to a run's remaining effects. By default only
             the steps that Rescind escalates to an operator count.
         faults: The faults to inject.
+        model_requests: Also inject them into an agent framework's model requests, and its other activities that only
+            read. This about doubles the number of runs.
         at_a_time: Maximum number of concurrent runs.
         patience: How long to wait while no run makes progress. Retries and endless polling are not progress. The
             unfinished runs are then marked `TIME`, and do not pass. If a compensation succeeds in no run and has
             taken this long in one, the check fails with its error and makes no further runs. It does not stop early
             if `told` is given.
-        say: Receives a message with the estimated duration.
+        say: Receives the estimated duration, and then a line for each run as it ends. Later runs can still revise
+            a verdict, so the returned result decides.
 
     Returns:
         The result of each run. Its `require()` raises if any run failed.
@@ -144,7 +147,15 @@ async def check_saga(
     )
     queue = task_queue or f"check-saga-{uuid.uuid4().hex[:8]}"
     application = WorkflowUnderTest(
-        workflow, name, queue, make_input, world, people, Patience(patience.total_seconds()), long_lived
+        workflow,
+        name,
+        queue,
+        make_input,
+        world,
+        people,
+        Patience(patience.total_seconds()),
+        long_lived,
+        model_requests,
     )
     async with AsyncExitStack() as stack:
         stack.enter_context(assume_development())
@@ -155,6 +166,7 @@ async def check_saga(
             temporal = await asyncio.to_thread(stack.enter_context, own_temporal())
         if isinstance(temporal, str):
             temporal = await Client.connect(temporal, plugins=plugins, runtime=_get_quiet_runtime())
+        has_plugin = any(isinstance(plugin, RescindPlugin) for plugin in temporal.config()["plugins"])
         runner = FaultRunner(temporal, application, at_a_time)
         main = {"workflows": list(dict.fromkeys([workflow, *workflows])), "activities": activities}
         for worker_queue, options in [(queue, {**main, **(worker or {})}), *(workers or {}).items()]:
@@ -162,43 +174,67 @@ async def check_saga(
                 saga_worker = Worker(
                     temporal, task_queue=worker_queue, **_build_worker_options(options, runner)
                 )
+            if has_plugin:
+                runner.runtimes[worker_queue] = get_worker_setup(saga_worker)._runtime  # pyright: ignore[reportPrivateUsage]  # noqa: SLF001  (the check calls lookups as this worker does)
             await stack.enter_async_context(saga_worker)
         baseline, expected = await _run_baseline(runner, name)
-        say(_format_time_estimate(name, runner, baseline, faults))
+        progress = Progress(say)
+        progress.report_start(name, runner, baseline, faults)
         allowed = _to_step_names(leftovers)
-        explorer = FaultExplorer(runner, faults, expected, allowed, _to_step_names(optional))
+
+        def build_evaluator(explorer: FaultExplorer, runs: Sequence[RunResult]) -> FaultRunEvaluator:
+            return FaultRunEvaluator(
+                baseline,
+                explorer.outcomes,
+                explorer.forward_steps,
+                explorer.compensations,
+                find_change_causes([baseline, *runs]),
+                allowed.union(*(run.injector.add_call_names(allowed) for run in (baseline, *runs))),
+                _to_step_names(optional),
+                told,
+                has_plugin=has_plugin,
+            )
+
+        explorer = FaultExplorer(
+            runner,
+            faults,
+            expected,
+            allowed,
+            _to_step_names(optional),
+            build_evaluator=build_evaluator,
+            progress=progress,
+        )
         # `told` may excuse a run that times out, so the check cannot know that it has failed.
         runs = await explorer.run_all(baseline, may_stop=told is None)
         skipped_clients = dict(TRANSPORTS.problems)
-    causes = find_change_causes([baseline, *runs])
-    oracle = FaultRunEvaluator(
-        baseline,
-        explorer.outcomes,
-        explorer.forward_steps,
-        explorer.compensations,
-        causes,
-        allowed.union(*(run.injector.add_call_names(allowed) for run in (baseline, *runs))),
-        _to_step_names(optional),
-        told,
-        has_plugin=any(isinstance(plugin, RescindPlugin) for plugin in temporal.config()["plugins"]),
-    )
+    oracle = build_evaluator(explorer, runs)
     points = tuple(map(oracle.evaluate_run, runs))
     http = judge_http_runs(explorer.http_runs, oracle)
-    notes = list[str]()
+    progress.report_late_failures(http.wrong)
+    further = explorer.further
+    notes = list(
+        _count_runs("further runs with a retry, two sagas or a lookup", further.passed, further.left_out)
+    )
     if runner.stopped_by:
         notes.append("stopped early, because a compensation keeps failing")
     elif Fault.HTTP_ERROR in faults:
         notes += _summarize_http_runs(http, list_unreached_steps(runner.finished), skipped_clients)
     broken_undos = find_broken_undos(run.injector.undos for run in (baseline, *runs))
+    needed_operators = {
+        step: cause
+        for run in reversed(runs)
+        for step, cause in oracle.explain_needed_operators(run)
+        if UNDO_PREFIX + step not in broken_undos
+    }
     return SagaCheck(
         workflow=name,
         steps=tuple(baseline.injector.steps.values()),
         made=baseline.changes,
-        points=(*points, *http.wrong),
+        points=(*points, *further.wrong, *http.wrong),
         seconds=time.monotonic() - started,
         without_faults=tuple(call.description for call in baseline.bypassed),
         varying=tuple(dict.fromkeys(change for outcome in explorer.outcomes for change in outcome.varying)),
-        _warnings=tuple(dict.fromkeys([*broken_undos.values(), *http.warnings])),
+        _warnings=tuple(dict.fromkeys([*broken_undos.values(), *needed_operators.values(), *http.warnings])),
         _notes=tuple(notes),
         _passed_with_operator=sum(
             bool(point.found is RunVerdict.TOLD or run.sagas.alerts or run.sagas.unrepeated)
@@ -208,12 +244,15 @@ async def check_saga(
     )
 
 
+def _count_runs(kind: str, passed: int, left_out: int) -> Iterator[str]:
+    if passed or left_out:
+        yield f"{kind}: {passed} passed" + (f", {left_out} left out" if left_out else "")
+
+
 def _summarize_http_runs(
     http: HttpFindings, unreached: Sequence[str], skipped_clients: Mapping[str, str]
 ) -> Iterator[str]:
-    if http.passed or http.left_out:
-        left_out = f", {http.left_out} left out" if http.left_out else ""
-        yield f"further runs with an HTTP error: {http.passed} passed{left_out}"
+    yield from _count_runs("further runs with an HTTP error", http.passed, http.left_out)
     if unreached:
         yield f"no HTTP request was seen in: {', '.join(unreached)}"
     for client, problem in skipped_clients.items():
@@ -297,24 +336,3 @@ def _find_baseline_problem(run: RunResult) -> str | None:
     if not run.changes:
         return "changed nothing in the snapshots. Make `world` include the state that its activities change"
     return None
-
-
-def _format_time_estimate(
-    name: str, runner: FaultRunner, baseline: RunResult, faults: Collection[Fault]
-) -> str:
-    """Estimate the total duration from the baseline and each fault's delay.
-
-    Concurrent runs overlap their waits but share the CPU. The baseline was measured with two runs at a time.
-    """
-    steps = len(baseline.injector.steps)
-    waits = {Fault.LOST: 2.0, Fault.KILLED: 3.0 + _IN_FLIGHT_WAIT_SECONDS * bool(baseline.injector.sagas)}
-    per_step = (Fault.FAILS, *STEP_FAULTS, *UNDO_FAULTS, Fault.LOOKUP_LAGS, Fault.REPEATED_REQUEST_LOST)
-    delays = [waits.get(fault, 1.0) for fault in per_step if fault in faults]
-    http_runs = len(plan_http_runs([baseline], runner.patience_seconds)) if Fault.HTTP_ERROR in faults else 0
-    count = steps * len(delays) + http_runs
-    mode = "sequential"
-    seconds = count * baseline.seconds + steps * sum(delays)
-    if runner.concurrency > 1:
-        mode = "concurrent"
-        seconds = count * baseline.seconds / 2 + max([*delays, steps * sum(delays) / runner.concurrency])
-    return f"{name}: {steps} steps, about {count} {mode} runs; estimated time {math.ceil(seconds)} s"

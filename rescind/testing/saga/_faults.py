@@ -28,7 +28,9 @@ from rescind._core.worker._tool_values import build_tool_call
 from rescind.evidence import Refused, Unproven
 from rescind.testing._harness import SimulatedCrash
 from rescind.testing.saga._broken_undos import UndoHistory
+from rescind.testing.saga._call_log import CallLog, ToolFunction
 from rescind.testing.saga._http._injector import HttpFault, HttpInjector
+from rescind.testing.saga._lookup_probe import PROBE_TIMEOUT, LookupProbe
 from rescind.testing.saga._names import INJECTED_PREFIX, UNDO_PREFIX
 from rescind.testing.saga._snapshot_diff import FlatSnapshot, diff_snapshots, invert_change
 
@@ -67,16 +69,23 @@ class Fault(StrEnum):
     - `CANCELLED`, "workflow cancelled": The workflow is cancelled while a step's call is in flight.
     - `TERMINATED`, "workflow terminated": The workflow is terminated while a step's call is in flight.
     - `FAILS_ONCE`, "first attempt fails": A compensation's first attempt fails.
-    - `REGRETTED`, "undo after completion": The saga is undone after it has completed. This needs Rescind.
+    - `REGRETTED`, "undo after completion": The saga is undone after it has completed. This needs Rescind. With
+      `LOST_ONCE` or `LOOKUP_LAGS`, a saga whose steps have recovered from that fault is undone too, which shows whether
+      a retry or a lookup gives the compensation the result that it needs.
     - `RESTARTED`, "workflow ID restarted": The workflow is terminated in a step, and started with the same ID and input
       before any sweep.
     - `LOOKUP_LAGS`, "earliest lookup": A step's last response is lost, so its lookup runs immediately, or after a
       stated `max_provider_delay`.
     - `REPEATED`, "input repeated": The check completes a run, starts a second one with the same input and another
       workflow ID, and tries to undo the second. That undo must keep the first run's work. For example, a second sale
-      may make its own payment, but its undo must not refund the first sale's.
+      may make its own payment, but its undo must not refund the first sale's. If both runs commit, a further pair has
+      its first run undone, which must keep the second's work or alert an operator.
     - `REPEATED_REQUEST_LOST`, "input repeated, request lost": Like `REPEATED`, but the last request of a step in the
       second run never arrives.
+    - `LOOKUP_CONTRACT`, "lookup questioned": A lookup is called directly, before the workflow goes on. It must find
+      nothing for a call that was never made, and find a call that has returned within `max_provider_delay`. If it
+      searches by key and the compensation works, the call is then repeated under up to a hundred other keys. The lookup
+      must find the last of those calls, and all are compensated.
     - `PENDING`, "never confirmed": A step's effect is never confirmed. The call gets one short attempt, and if it
       returns all the same, the workflow is cancelled. This needs a `World` with `keep_pending`.
     - `HTTP_ERROR`, "HTTP error": One request of an `undoable` step or a `Tool` fails inside its HTTP client, below the
@@ -121,6 +130,7 @@ class Fault(StrEnum):
     REPEATED_REQUEST_LOST = "its request is lost when the input of a committed run is submitted again"
     PENDING = "its effect is never confirmed"
     HTTP_ERROR = "one of its HTTP requests fails"
+    LOOKUP_CONTRACT = "its lookup is asked before and after the call"
 
     @property
     def label(self) -> str:
@@ -143,6 +153,7 @@ _FAULT_LABELS = {
     Fault.REPEATED_REQUEST_LOST: "input repeated, request lost",
     Fault.PENDING: "never confirmed",
     Fault.HTTP_ERROR: "HTTP error",
+    Fault.LOOKUP_CONTRACT: "lookup questioned",
 }
 
 
@@ -189,6 +200,7 @@ class FaultInjector:
         note_progress: Is called when the run advances, which it can do only a limited number of times.
         scope: Runs with the same scope share locks, resources and effect IDs in the ledger.
         http_fault: The request that fails, if `plan` has `Fault.HTTP_ERROR`.
+        probe: Questions the lookups, if `plan` has `Fault.LOOKUP_CONTRACT`.
 
     Attributes:
         steps: The display name of each step, in start order.
@@ -209,6 +221,7 @@ class FaultInjector:
         awaiting_approval: The steps for which an approval was requested, and which were not called afterwards.
         http: Watches the steps' HTTP requests.
         undos: How the compensations have ended.
+        calls: What the steps' functions have done.
     """
 
     def __init__(
@@ -224,10 +237,13 @@ class FaultInjector:
         note_progress: Callable[[], None],
         scope: str,
         http_fault: HttpFault | None = None,
+        probe: LookupProbe | None = None,
     ) -> None:
         self.scope = scope
         self.http = HttpInjector(http_fault)
+        self.probe = probe
         self.undos = UndoHistory()
+        self.calls = CallLog()
         self.awaiting_approval = dict[str, str]()
         self.tools = dict[str, AnyTool]()
         self._find_tool = find_tool
@@ -276,6 +292,8 @@ class FaultInjector:
         self, step: ActivityKey, configured: timedelta | None, params: object
     ) -> timedelta | None:
         """Return the attempt's timeout, shortened if it will crash or wait in vain, so that it ends quickly."""
+        if configured and self.plan.get(step) is Fault.LOOKUP_CONTRACT:
+            return configured + PROBE_TIMEOUT
         if self.plan.get(step) not in (Fault.KILLED, Fault.PENDING):
             return configured
         timeout = timedelta(seconds=_CRASH_DETECTION_SECONDS + 3 * self._baseline_seconds.get(step, 0))
@@ -310,6 +328,8 @@ class FaultInjector:
             self.awaiting_approval[params.key] = params.step.removesuffix("#1")
         if isinstance(params, ForwardInput):
             self.awaiting_approval.pop(params.key, None)
+            if self.probe:
+                self.probe.note_call(params)
             number = self.sagas[params.saga] = self.number_saga(params.saga)
             if remote := REMOTE_DECLARATIONS.get(params.tool):
                 if params.key in self.steps_by_effect:
@@ -323,13 +343,24 @@ class FaultInjector:
                 self.tools[self.steps_by_effect[params.key]] = tool
 
     def watch_lookups(self, params: object) -> None:
-        """Watch the requests of the lookups that the current activity runs for its step."""
+        """Watch the requests and answers of the lookups that the current activity runs for its step."""
         if isinstance(params, StepRef) and (step := self.steps_by_effect.get(params.key)):
-            lookup_fault_injector.set(lambda function: self.http.watch_lookup(function, step))
+            lookup_fault_injector.set(
+                lambda function: self.http.watch_lookup(self.calls.watch_lookup(function, step), step)
+            )
+
+    def note_outcome(self, params: object, outcome: object) -> None:
+        """Record what an activity has returned to the workflow, if it concerns a step."""
+        if isinstance(params, StepRef) and (step := self.steps_by_effect.get(params.key)):
+            self.calls.note_outcome(step, outcome)
 
     def add_call_names(self, steps: Collection[str]) -> set[str]:
         """Return the steps' names together with those of their remote calls in this run."""
         return {*steps, *(call for step, call in self.call_names.items() if step in steps)}
+
+    def list_changes(self) -> list[tuple[str, tuple[str, ...]]]:
+        """Return each change that no undo has reverted, with the steps that were running. Equal ones are repeated."""
+        return [(change, steps) for change, makers in self._makers.items() for steps in makers]
 
     def get_steps_after_failure(self) -> list[ActivityKey]:
         """Return the steps that started after the last planned failure, without the compensations."""
@@ -392,11 +423,14 @@ class FaultInjector:
 
     async def _execute_with_fault(self, step: ActivityKey, params: object, execute: ActivityCall) -> Any:
         fault = self.plan.get(step)
-        is_watched = isinstance(params, ForwardInput | UndoInput) and fault in (None, Fault.HTTP_ERROR)
-        if is_watched:
-            fault_injector.set(lambda function: self.http.watch_call(function, self.steps[step]))
+        if isinstance(params, ForwardInput | UndoInput):
+            fault_injector.set(lambda function: self._wrap_call(function, step, params.tool))
         if fault is None:
             return await execute()
+        if fault is Fault.LOOKUP_CONTRACT:
+            if self.probe is None or not isinstance(params, ForwardInput):
+                return await execute()
+            return await self.probe.run_attempt(self.steps[step], params, execute, self._snapshot, self.calls)
         if fault is Fault.HTTP_ERROR:
             return await self._execute_with_http_fault(step, execute)
         if fault is Fault.PENDING:
@@ -406,9 +440,7 @@ class FaultInjector:
             await self._stop(Fault.CANCELLED)  # the workflow may now wait a day for the confirmation
             return result
         if isinstance(params, ForwardInput | UndoInput):
-            # Inject between the ledger write and the provider call, where real faults occur.
-            fault_injector.set(lambda function: self._wrap_tool_function(function, step, fault, params.tool))
-            return await execute()
+            return await execute()  # `_wrap_call` injects the fault
         await self._inject_before_call(step, fault, None)
         try:
             result = await execute()
@@ -440,9 +472,19 @@ class FaultInjector:
                 next_retry_delay=delay,
             ) from error.__cause__
 
+    def _wrap_call(self, function: ToolFunction, step: ActivityKey, tool: str) -> ToolFunction:
+        """Watch a step's function, and inject between the ledger write and the provider, where real faults occur."""
+        fault = self.plan.get(step)
+        function = self.calls.watch_call(function, self.steps[step])
+        if fault is None or fault is Fault.HTTP_ERROR:
+            return self.http.watch_call(function, self.steps[step])
+        if fault in (Fault.PENDING, Fault.LOOKUP_CONTRACT):
+            return function
+        return self._wrap_tool_function(function, step, fault, tool)
+
     def _wrap_tool_function(
-        self, function: Callable[[Any], Any], step: ActivityKey, fault: Fault, tool: str
-    ) -> Callable[[Any], Any]:
+        self, function: ToolFunction, step: ActivityKey, fault: Fault, tool: str
+    ) -> ToolFunction:
         """Wrap a tool function with the fault. A synchronous function stays synchronous and runs in a thread."""
         if inspect.iscoroutinefunction(function):
 
@@ -511,6 +553,7 @@ class FaultInjector:
             running = tuple(sorted(name for name in +self._running if name not in never_called))
             for change in diff_snapshots(self._last_snapshot, current):
                 self._attribute_change(change, running)
+                self.undos.effective.update(running)
             if self._made.intersection(self._last_snapshot - current):
                 self._reverting.update(running)
             self._made.update(current - self._last_snapshot)

@@ -28,7 +28,9 @@ from rescind._core.protocol._locks import LockRequest, OnceInput
 from rescind._core.protocol._payloads import ForwardInput, StepRef, UndoInput, is_internal_activity
 from rescind._core.protocol._remote_calls import BeginRemoteInput, FinishRemoteInput
 from rescind._core.protocol._saga_activities import DeclarePivotInput
+from rescind._core.saga._agent_frameworks import is_framework_read
 from rescind._core.worker._application_calls import WrapperInterceptor
+from rescind._core.worker._attempt import get_activity_state
 from rescind.testing.saga._faults import ActivityKey, Fault, FaultInjector, format_numbered_name
 from rescind.testing.saga._http._injector import watch_application_function
 
@@ -42,14 +44,18 @@ _REMOTE_WAIT_SECONDS = 10.0
 
 
 class FaultInterceptor(Interceptor):
-    """Numbers each workflow's activities and passes their attempts to the run's `FaultInjector`."""
+    """Numbers each workflow's activities and passes their attempts to the run's `FaultInjector`.
 
-    def __init__(self) -> None:
+    An agent framework's model requests and other reads are passed on only with `has_model_faults`.
+    """
+
+    def __init__(self, *, has_model_faults: bool) -> None:
         self.runs: dict[str, FaultInjector] = {}
+        self.has_model_faults = has_model_faults
 
     def intercept_activity(self, next: ActivityInboundInterceptor) -> ActivityInboundInterceptor:  # noqa: A002  (Temporal's own parameter name)
         """See base class."""
-        return _FaultActivityInbound(next, self.runs)
+        return _FaultActivityInbound(next, self)
 
     def workflow_interceptor_class(
         self,
@@ -62,9 +68,10 @@ class FaultInterceptor(Interceptor):
 class _FaultActivityInbound(WrapperInterceptor):
     can_be_late = False
 
-    def __init__(self, next: ActivityInboundInterceptor, runs: Mapping[str, FaultInjector]) -> None:  # noqa: A002  (Temporal's own parameter name)
+    def __init__(self, next: ActivityInboundInterceptor, root: FaultInterceptor) -> None:  # noqa: A002  (Temporal's own parameter name)
         super().__init__(next)
-        self._runs = runs
+        self._runs = root.runs
+        self._has_model_faults = root.has_model_faults
 
     async def execute_activity(self, input: ExecuteActivityInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
         function = watch_application_function(input.fn)  # this has an effect only on the second pass
@@ -83,9 +90,15 @@ class _FaultActivityInbound(WrapperInterceptor):
             waits = params.model_dump(include={"seconds", "seconds_if_failed"})
             limited = {name: min(seconds, _REMOTE_WAIT_SECONDS) for name, seconds in waits.items()}
             call.args = [params.model_copy(update=limited)]
-        if run is None or (is_internal and not _changes_external_state(step.activity, params)):
+        if run is None or (is_framework_read(step.activity, call.headers) and not self._has_model_faults):
             return await self.proceed(call)
-        return await run.run_attempt(step, params, lambda: self.proceed(call))
+        if is_internal and not _changes_external_state(step.activity, params):
+            outcome = await self.proceed(call)
+        else:
+            get_activity_state().headers = call.headers  # a lookup may be questioned before the call
+            outcome = await run.run_attempt(step, params, lambda: self.proceed(call))
+        run.note_outcome(params, outcome)
+        return outcome
 
     def _identify_step(self, header: Payload | None, params: object) -> tuple[str, ActivityKey, bool]:
         """Return the attempt's root workflow ID and step, and whether Rescind made the call."""

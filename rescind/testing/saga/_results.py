@@ -26,6 +26,7 @@ class RunVerdict(StrEnum):
     OTHER = "another step has failed by itself: nothing is shown"
     LISTED = "the test lists it as a leftover"
     LOST_WORK = "it has undone what an earlier run committed"
+    WRONG_RESULT = "a lookup or a retry gives a wrong result"
 
     @property
     def label(self) -> str:
@@ -44,6 +45,7 @@ _VERDICT_LABELS = {
     RunVerdict.UNREACHED: "inconclusive, the fault was never triggered",
     RunVerdict.OTHER: "inconclusive, another step failed",
     RunVerdict.LOST_WORK: "committed work was undone",
+    RunVerdict.WRONG_RESULT: "wrong result",
 }
 _MARKDOWN_MARKS = {"ok": "", "WARN": "**warning**", "BAD": "**failed**", "TIME": "**timed out**"}
 TIMEOUT_ADVICE = (
@@ -138,7 +140,8 @@ class SagaCheck:
         workflow: The workflow type.
         steps: The baseline run's steps, in order.
         made: The baseline run's effects.
-        points: The result of each faulted run. A run with `Fault.HTTP_ERROR` is listed only if it failed.
+        points: The result of each faulted run. A run with `Fault.HTTP_ERROR` or `Fault.LOOKUP_CONTRACT`, an undo
+            after a recovery, and the undo of the first of two runs are listed only if they failed.
         seconds: Total duration.
         varying: The effects that differ between runs, with `*` for each part that was not compared.
         without_faults: The Nexus operations. Their effects are compared, but no fault is injected into them.

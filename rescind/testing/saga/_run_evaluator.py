@@ -23,7 +23,8 @@ each the first rule that fits decides, so the order of the rules matters:
 
 The table does not cover a repeated input. There, `LOST_WORK` means that the run reverted a change of the first run, and
 `SILENT` that an undone step left a change. `judge_repetition` has the other conditions.
-`_http/_verdicts.py` leaves out some failures of the runs with an HTTP error.
+`_http/_verdicts.py` leaves out some failures of the runs with an HTTP error, and `_further_runs.py` adds
+`WRONG_RESULT`.
 
 In the resulting `Point`, `found` is the verdict, `left` has all changes, wanted or not, and `is_right` means "passes".
 
@@ -31,12 +32,13 @@ The `_advise` methods only explain a verdict. `tests/rescind/testing/test_check_
 """
 
 import re
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from temporalio.client import WorkflowExecutionStatus
 
+from rescind._core.adapters._step_kind import has_state
 from rescind.testing import _advice
 from rescind.testing.saga._expected_state import ExpectedState, StateDifference
 from rescind.testing.saga._faults import ActivityKey, Fault
@@ -223,7 +225,7 @@ class FaultRunEvaluator:
             return None
         for pivot, earlier_steps in iter_pivots(result.injector):
             lost, difference = self._find_fewest_lost_changes(result, earlier_steps)
-            has_pivot_effect = any(self._is_caused_only_by(change, [pivot]) for change in result.changes)
+            has_pivot_effect = any(self.is_caused_only_by(change, [pivot]) for change in result.changes)
             if not (lost and has_pivot_effect):
                 continue
             # A change that only has other numbers was not undone. After a double charge, "paid: 30" is missing too,
@@ -241,7 +243,7 @@ class FaultRunEvaluator:
         """Return the missing changes of these steps and the whole difference, for the path that lacks the fewest."""
         candidates = list[tuple[list[RemainingChange], StateDifference]]()
         for difference in self.compare_with_paths(result):
-            lost = [change for change in difference.missing if self._is_caused_only_by(change, steps)]
+            lost = [change for change in difference.missing if self.is_caused_only_by(change, steps)]
             candidates.append((lost, difference))
         return min(candidates, key=lambda candidate: len(candidate[0]))
 
@@ -306,12 +308,18 @@ class FaultRunEvaluator:
         if run.plan[faulted] not in _RECOVERABLE_FAULTS or step not in run.tools:
             return ""
         tool = run.tools[step]
-        if step in result.sagas.absent_steps and tool.lookup:
-            return f"{step}: {_advice.explain_missed_effect(tool)}"
+        is_absent = step in result.sagas.absent_steps
         closest = min(self.compare_with_paths(result), key=len)
-        if any(self.is_caused_by(change, [step]) for change in closest.unexpected):
-            return f"{step}: {_advice.explain_duplicate(tool)}"
-        return ""
+        if not (is_absent or any(self.is_caused_by(change, [step]) for change in closest.unexpected)):
+            return ""
+        if run.calls.lacks_key(step):
+            return f"{step}: {_advice.explain_unsent_key()}"
+        # Only a lookup or a decline lets Rescind conclude that nothing happened, or repeat such a call.
+        is_taken_for_absent = is_absent or not _advice.is_idempotent(tool)
+        if is_taken_for_absent and run.calls.has_returned(step) and step not in run.calls.missed:
+            return f"{step}: {_advice.explain_false_decline(tool)}"
+        explain = _advice.explain_missed_effect if is_absent and tool.lookup else _advice.explain_duplicate
+        return f"{step}: {explain(tool)}"
 
     def _advise_on_undeclared_write(self, result: RunResult) -> str:
         """Name the ordinary activities whose changes have outlasted a rollback."""
@@ -325,7 +333,7 @@ class FaultRunEvaluator:
             step
             for step in dict.fromkeys(run.steps.values())
             if step in self.forward_steps and step not in excused
-            if any(self._is_caused_only_by(change, [step]) for change in result.changes)
+            if any(self.is_caused_only_by(change, [step]) for change in result.changes)
         ]
         return f"{', '.join(undeclared)}: {_advice.explain_undeclared_write()}" if undeclared else ""
 
@@ -333,7 +341,7 @@ class FaultRunEvaluator:
         """Name a step that counts as undone by its compensation, although a change of its own remains."""
         for step in sorted(result.sagas.undone_steps.difference(self.leftovers)):
             was_compensated = UNDO_PREFIX + step in result.injector.steps.values()
-            if was_compensated and any(self._is_caused_only_by(change, [step]) for change in result.changes):
+            if was_compensated and any(self.is_caused_only_by(change, [step]) for change in result.changes):
                 return f"{UNDO_PREFIX}{step}: {_advice.explain_ineffective_undo()}"
         return ""
 
@@ -363,6 +371,23 @@ class FaultRunEvaluator:
             return f"{', '.join(steps)}: {_advice.explain_unrepeated_undo(unsure)}"
         return next((f"{step}: {advice}" for step, advice in doubts.items() if advice), "")
 
+    def explain_needed_operators(self, result: RunResult) -> Iterator[tuple[str, str]]:
+        """Yield each step that a run left to an operator although it has a lookup, with the cause.
+
+        No lookup helps with an effect that is irreversible or pending, or that another saga shares.
+        """
+        run = result.injector
+        if result.repeats or Fault.PENDING in run.plan.values():
+            return
+        in_doubt = dict(result.sagas.doubts)
+        for step, cause in result.sagas.causes:
+            tool = run.tools.get(step)
+            if tool is None or tool.lookup is None or has_state(tool) or tool.absence_only_lookup:
+                continue
+            if step in in_doubt or (UNDO_PREFIX + step in run.steps.values() and tool.compensate):
+                hint = f". {_advice.explain_unsent_key()}" if run.calls.lacks_key(step) else ""
+                yield step, f"{step}: {_advice.explain_operator_despite_lookup(cause)}{hint}"
+
     def _find_stuck_repeats(self, result: RunResult) -> set[str]:
         """Return the steps that are stuck because their compensation lost its response and must not be repeated."""
         run = result.injector
@@ -383,12 +408,28 @@ class FaultRunEvaluator:
         unlisted_steps = steps.difference(self.leftovers)
         duplicates = filter(outcome.includes, difference.unexpected)
         return StateDifference(
-            missing=tuple(change for change in difference.missing if self._is_caused_only_by(change, steps)),
+            missing=tuple(change for change in difference.missing if self.is_caused_only_by(change, steps)),
             unexpected=tuple(change for change in duplicates if self.is_caused_by(change, unlisted_steps)),
         )
 
     def _lacks_only_optional_steps(self, difference: StateDifference) -> bool:
         return all(self.is_caused_by(change, self.optional) for change in difference.missing)
+
+    def has_wrong_effect(self, step: str, result: RunResult) -> bool:
+        """Return whether the step's effect is not what the ledger says, although no alert names the step."""
+        if step in result.sagas.unresolved:
+            return False
+        if step in result.sagas.undone_steps:
+            wrong = () if step in self.leftovers else result.changes
+        else:
+            closest = min(self.compare_with_paths(result), key=len)
+            wrong = (*closest.missing, *closest.unexpected)
+        return any(self.is_caused_by(change, [step]) for change in wrong)
+
+    def has_own_effect(self, step: str, result: RunResult) -> bool:
+        """Return whether the step changed the external state in a run, even if a later step consumed the change."""
+        changes = (RemainingChange(*item) for item in result.injector.list_changes())
+        return any(self.is_caused_only_by(change, [step]) for change in changes)
 
     def is_caused_by(self, change: RemainingChange, steps: Collection[str]) -> bool:
         """Return whether one of these steps, or its compensation, may have made the change.
@@ -398,7 +439,7 @@ class FaultRunEvaluator:
         causes = self.causes.get(change.what, set()).intersection(change.whose) or change.whose
         return any(step.removeprefix(UNDO_PREFIX) in steps for step in causes)
 
-    def _is_caused_only_by(self, change: RemainingChange, steps: Collection[str]) -> bool:
+    def is_caused_only_by(self, change: RemainingChange, steps: Collection[str]) -> bool:
         """Return whether one of these steps may have made the change, and no other saga step can have made it.
 
         For example, a missing payout may be that of a concurrent seller whose own saga was rightly undone.

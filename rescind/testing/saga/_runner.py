@@ -4,7 +4,7 @@ import asyncio
 import inspect
 import time
 import uuid
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from typing import Any, TypeAlias, cast
@@ -13,7 +13,9 @@ from temporalio.client import Client, WorkflowExecutionStatus, WorkflowHandle
 from temporalio.service import RPCError
 
 from rescind._core.contract._activity_checks import read_signature
+from rescind._core.protocol._keys import get_application_queue
 from rescind._core.protocol._system_workflows import UndoSagaInput
+from rescind._core.worker._runtime import WorkerRuntime
 from rescind._temporal_compat import get_workflow_run_method, is_dynamic_workflow
 from rescind.recovery import start_undo
 from rescind.testing._world import Resettable, SupportsPendingEffect, World, enter_block
@@ -21,7 +23,8 @@ from rescind.testing.saga._coverage import BypassedCall, find_bypassed_calls
 from rescind.testing.saga._faults import ActivityKey, Fault, FaultInjector
 from rescind.testing.saga._http._injector import HttpFault
 from rescind.testing.saga._interceptor import FaultInterceptor
-from rescind.testing.saga._names import INJECTED_PREFIX
+from rescind.testing.saga._lookup_probe import LookupProbe
+from rescind.testing.saga._names import INJECTED_PREFIX, UNDO_PREFIX
 from rescind.testing.saga._patience import Patience
 from rescind.testing.saga._pivot import wait_until_left_to_operator
 from rescind.testing.saga._results import RemainingChange
@@ -77,6 +80,11 @@ class RunResult:
         """The activities among `bypassed`, for a message. Empty if there are none."""
         return ", ".join(call.description for call in self.bypassed if not call.is_nexus)
 
+    def has_undone(self, step: str) -> bool:
+        """Return whether the step's compensation succeeded, and left no change that only the step can have made."""
+        has_leftover = any(change.whose == (step,) for change in self.changes)
+        return UNDO_PREFIX + step in self.injector.undos.succeeded and not has_leftover
+
 
 @dataclass(frozen=True, slots=True)
 class WorkflowUnderTest:
@@ -90,6 +98,7 @@ class WorkflowUnderTest:
     operator: OperatorCallback | None
     patience: Patience
     is_long_lived: bool
+    has_model_faults: bool
 
     def build_arguments(self, workflow_input: Any) -> list[Any]:
         """Return the workflow's arguments, unpacking a tuple if it has several parameters or is dynamic."""
@@ -107,6 +116,7 @@ class FaultRunner:
     """Runs the workflow, concurrently if each run has its own snapshot.
 
     Attributes:
+        runtimes: Rescind's runtime in each of the check's workers, by task queue.
         finished: The runs that have ended, in that order.
         stop_if: Receives each finished run. If it returns True, the open runs time out immediately, and they and all
             later runs raise `CheckStopped`.
@@ -114,7 +124,8 @@ class FaultRunner:
     """
 
     def __init__(self, client: Client, application: WorkflowUnderTest, concurrency: int) -> None:
-        self.interceptor = FaultInterceptor()
+        self.interceptor = FaultInterceptor(has_model_faults=application.has_model_faults)
+        self.runtimes = dict[str, WorkerRuntime]()
         self.concurrency = concurrency if _is_snapshot_per_run(application.world) else 1
         self.can_keep_pending = isinstance(cast("object", application.world), SupportsPendingEffect)
         self.baseline_seconds: Mapping[ActivityKey, float] = {}
@@ -127,12 +138,17 @@ class FaultRunner:
         self._slots = asyncio.Semaphore(self.concurrency)
 
     async def run_once(
-        self, plan: dict[ActivityKey, Fault], *, undo_after: bool = False, http_fault: HttpFault | None = None
+        self,
+        plan: dict[ActivityKey, Fault],
+        *,
+        undo_after: bool = False,
+        http_fault: HttpFault | None = None,
+        probe: LookupProbe | None = None,
     ) -> RunResult:
         """Run the workflow to its end with these faults. If `undo_after` is set, then undo its committed sagas."""
         async with self._take_slot():
             workflow_input = await self._prepare_input()
-            workflow_id = self._register_run(plan, workflow_input, http_fault=http_fault)
+            workflow_id = self._register_run(plan, workflow_input, http_fault=http_fault, probe=probe)
             result = await self._run_and_compare(workflow_id, workflow_input, undo_after=undo_after)
             self._note_result(result)
             return result
@@ -140,13 +156,44 @@ class FaultRunner:
     async def run_repeated(self, plan: dict[ActivityKey, Fault]) -> RunResult:
         """Run without faults, then with the same input, another workflow ID and these faults, and undo that run."""
         async with self._take_slot():
-            workflow_input = await self._prepare_input()
-            first_id = self._register_run({}, workflow_input)
-            first = await self._run_and_compare(first_id, workflow_input, undo_after=False)
-            workflow_id = self._register_run(plan, workflow_input, scope=first_id)
-            result = await self._run_and_compare(workflow_id, workflow_input, undo_after=True, repeats=first)
+            _, result = await self._run_twice(await self._prepare_input(), plan, undo_second=True)
             self._note_result(result)
             return result
+
+    async def run_twice_and_undo_first(self) -> tuple[RunResult, RunResult]:
+        """Run twice with one input. Return the second run, and the first as it is after its undo, with all changes."""
+        async with self._take_slot():
+            started = time.monotonic()
+            workflow_input = await self._prepare_input()
+            before = await _take_snapshot(self._application.world, workflow_input)
+            first, second = await self._run_twice(workflow_input, {}, undo_second=False)
+            sagas = await self._finish_sagas(first.injector, undo_after=True)
+            differences = diff_snapshots(
+                before, await _take_snapshot(self._application.world, workflow_input)
+            )
+            changes = tuple(map(RemainingChange, differences))
+            seconds = time.monotonic() - started
+            return second, replace(
+                first, sagas=sagas, changes=changes, seconds=seconds, undone_after_commit=True
+            )
+
+    def create_probe(self, repeatable: Collection[str]) -> LookupProbe:
+        """Return a probe for one run, which may repeat these steps."""
+        return LookupProbe(
+            lambda queue: self.runtimes.get(get_application_queue(queue)),
+            self._application.patience,
+            repeatable,
+        )
+
+    async def _run_twice(
+        self, workflow_input: Any, plan: dict[ActivityKey, Fault], *, undo_second: bool
+    ) -> tuple[RunResult, RunResult]:
+        first_id = self._register_run({}, workflow_input)
+        first = await self._run_and_compare(first_id, workflow_input, undo_after=False)
+        second_id = self._register_run(plan, workflow_input, scope=first_id)
+        return first, await self._run_and_compare(
+            second_id, workflow_input, undo_after=undo_second, repeats=first
+        )
 
     async def wait_for_open_runs(self) -> None:
         """After a stop, return once the open runs are in `finished`."""
@@ -184,6 +231,7 @@ class FaultRunner:
         *,
         scope: str = "",
         http_fault: HttpFault | None = None,
+        probe: LookupProbe | None = None,
     ) -> str:
         """Create a run's injector, and return its workflow ID."""
         workflow_id = f"{self._application.queue}-{uuid.uuid4().hex[:8]}"
@@ -200,6 +248,7 @@ class FaultRunner:
             note_progress=self._application.patience.note_progress,
             scope=scope or workflow_id,
             http_fault=http_fault,
+            probe=probe,
         )
         return workflow_id
 

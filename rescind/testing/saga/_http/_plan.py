@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 from rescind.testing.saga._faults import ActivityKey, Fault
@@ -48,9 +48,9 @@ def plan_http_runs(runs: Sequence[RunResult], patience_seconds: float) -> list[H
 
 
 async def make_http_runs(
-    runner: FaultRunner, plans: Sequence[HttpRun]
+    runner: FaultRunner, plans: Sequence[HttpRun], report: Callable[[str], None]
 ) -> list[tuple[HttpRun, RunResult | None]]:
-    """Return each planned run, with its result if it has one.
+    """Return each planned run, with its result if it has one. `report` receives a description of each that ends.
 
     After a run that has not finished, no more are started. They could take as long, or see its late effects.
     """
@@ -62,6 +62,10 @@ async def make_http_runs(
         async with slots:
             result = await _try_run(runner, planned) if may_start else None
             may_start &= result is not None and not result.has_timed_out
+            if result:
+                report(
+                    f"{planned.fault.step}: {Fault.HTTP_ERROR.label}, a request {planned.fault.failure.value}"
+                )
             return result
 
     return list(zip(plans, await asyncio.gather(*map(make_run, plans)), strict=True))
@@ -109,15 +113,11 @@ def _find_sources(runs: Sequence[RunResult]) -> dict[str, tuple[RunResult, Activ
             has_succeeded = name in injector.http.writes and key not in injector.failures
             if not has_succeeded or key in injector.plan:
                 continue
-            if not name.startswith(UNDO_PREFIX) or (injector.http.writes[name] and _has_undone(run, name)):
+            if not name.startswith(UNDO_PREFIX) or (
+                injector.http.writes[name] and run.has_undone(name.removeprefix(UNDO_PREFIX))
+            ):
                 sources.setdefault(name, (run, key))
     return sources
-
-
-def _has_undone(run: RunResult, undo: str) -> bool:
-    """Return whether the compensation succeeded, and left no change that only its step can have made."""
-    has_leftover = any(change.whose == (undo.removeprefix(UNDO_PREFIX),) for change in run.changes)
-    return undo in run.injector.undos.succeeded and not has_leftover
 
 
 def _iter_write_faults(name: str, runs: Sequence[RunResult]) -> Iterator[HttpFault]:
@@ -140,7 +140,7 @@ def _plan_undo_of_recovered_call(
     writes = _choose_writes(name, runs)
     for run in runs:
         is_same_path = run.undone_after_commit and run.injector.plan == source.injector.plan
-        if writes and is_same_path and _has_undone(run, UNDO_PREFIX + name):
+        if writes and is_same_path and run.has_undone(name):
             return [HttpRun(run, key, HttpFault(name, Failure.DISCONNECTED, writes[-1]))]
     return []
 

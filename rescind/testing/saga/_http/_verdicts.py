@@ -92,9 +92,9 @@ def _shows_mistake(
         return False
     if _has_skipped_only_optional_writes(planned.fault, result, runs):
         return False
-    if _has_wrong_effect(step, planned.source, evaluator):  # that is the finding of another run
+    if evaluator.has_wrong_effect(step, planned.source):  # that is the finding of another run
         return False
-    return _has_wrong_effect(step, result, evaluator)
+    return evaluator.has_wrong_effect(step, result)
 
 
 def _has_done_without_write(fault: HttpFault, result: RunResult) -> bool:
@@ -137,18 +137,6 @@ def _is_required_write(fault: HttpFault, refused: RunResult | None) -> bool:
     if record.request is None or record.is_abandoned:
         return False
     return not _has_done_without_write(fault, refused)
-
-
-def _has_wrong_effect(step: str, result: RunResult, evaluator: FaultRunEvaluator) -> bool:
-    """Return whether the step's effect is not what the ledger says, although no alert names the step."""
-    if step in result.sagas.unresolved:
-        return False
-    if step in result.sagas.undone_steps:
-        wrong = () if step in evaluator.leftovers else result.changes
-    else:
-        closest = min(evaluator.compare_with_paths(result), key=len)
-        wrong = (*closest.missing, *closest.unexpected)
-    return any(evaluator.is_caused_by(change, [step]) for change in wrong)
 
 
 def _is_ignored_undo_error(fault: HttpFault, result: RunResult, leftovers: Collection[str]) -> bool:
@@ -203,4 +191,6 @@ def _advise(fault: HttpFault, result: RunResult, evaluator: FaultRunEvaluator) -
         return _advice.explain_wrong_recovered_result()
     if evaluator.baseline.injector.http.writes.get(fault.step, 0) > 1:
         return _advice.explain_several_writes()
+    if result.injector.calls.lacks_key(fault.step):
+        return _advice.explain_unsent_key()
     return _advice.explain_missed_effect(tool) if is_absent else _advice.explain_duplicate(tool)
