@@ -12,7 +12,7 @@ from temporalio.client import Client
 
 from embedded.scripted_model import Http, calls, scripted_model
 from tests.compat.separate_project.test_separate_project import environment_with
-from tests.docs.pages import replace_text, run_python, text, write_files, write_project
+from tests.docs.pages import replace_text, run_pytest, run_python, text, write_files, write_project
 from tests.docs.test_quick_start_page import is_shown, read_transcript
 from tests.install.conftest import wheel
 from tests.install.environments import run_command
@@ -45,6 +45,16 @@ def write_agent_project(folder: Path) -> None:
     for old, new in re.findall(r"(?m)^-(.+)\n\+(.+)$", text(PAGE)):
         replace_text(folder / "activities.py", old, new)
     write_files(PAGE, folder)
+
+
+@pytest.mark.release
+@pytest.mark.timeout(900)
+def test_agent_passes_the_pages_fault_test_without_faults_in_model_requests(tmp_path: Path) -> None:
+    write_agent_project(tmp_path)
+    process = run_pytest(tmp_path, "test_assistant.py")
+    assert process.returncode == 0, process.stdout + process.stderr
+    assert "Assistant: 3 steps" in process.stdout
+    assert "ok  undo of charge: response lost once" in process.stdout
 
 
 def use_real_model(project: Path) -> None:

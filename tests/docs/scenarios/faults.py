@@ -161,6 +161,7 @@ async def test_agent(check):
         tools=import_module("toolbox").TOOLS,
         plugins=[import_module("pydantic_ai.durable_exec.temporal").PydanticAIPlugin()],
         undone=["reserve", "charge"],
+        model_requests=True,
         at_a_time=4,
     )
 

@@ -210,6 +210,14 @@ declare("false_decline", pay, remove, find, refused=["ConnectionError"])
 declare("idle_undo", pay, lambda: None, find, verify_within=timedelta(seconds=1))
 
 
+@activity.defn(name="agent__further__model_request")
+async def ask_model(_account: str) -> None:
+    """Has the name of pydantic-ai's activity."""
+
+
+ACTIVITIES.append(ask_model)
+
+
 class SeatRequest(Request):
     """Names the account."""
 
@@ -264,7 +272,7 @@ class RunSteps:
                     await saga.step(SEAT, SeatRequest(account=account))
                     continue
                 await workflow.execute_activity(
-                    f"further_{name}",
+                    ask_model if name == "model" else f"further_{name}",
                     account,
                     start_to_close_timeout=timedelta(seconds=30),
                     retry_policy=retries,

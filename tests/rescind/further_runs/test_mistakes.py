@@ -116,3 +116,12 @@ async def test_each_result_is_reported_before_the_next_run_begins(check):
         assert line.startswith(f"[{number}/")
         assert point.trouble in line
         assert accounts == at_start + number
+
+
+@pytest.mark.parametrize(("options", "count"), [({}, 1), ({"model_requests": True}, 2)])
+async def test_model_request_gets_faults_only_on_request(check, options, count):
+    report = await check("pay", "model", faults=[Fault.FAILS], **options)
+    assert [point.step for point in report.require().points] == [
+        "further_pay",
+        "agent__further__model_request",
+    ][:count]
