@@ -84,6 +84,11 @@ def explain_broad_lookup() -> str:
     )
 
 
+def explain_writing_lookup() -> str:
+    """Advise on a lookup that found an effect before the call, perhaps by making it."""
+    return "Make the lookup only read, and search by the key alone. It must not send the call's request again"
+
+
 def explain_lookup_beyond_key() -> str:
     """Advise on a lookup that reads the key, but finds an effect which has another."""
     return (

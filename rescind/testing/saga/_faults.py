@@ -222,6 +222,7 @@ class FaultInjector:
         http: Watches the steps' HTTP requests.
         undos: How the compensations have ended.
         calls: What the steps' functions have done.
+        requests: The tool and the request of each step, by effect key.
     """
 
     def __init__(
@@ -244,6 +245,7 @@ class FaultInjector:
         self.probe = probe
         self.undos = UndoHistory()
         self.calls = CallLog()
+        self.requests = dict[str, tuple[str, object]]()
         self.awaiting_approval = dict[str, str]()
         self.tools = dict[str, AnyTool]()
         self._find_tool = find_tool
@@ -328,8 +330,7 @@ class FaultInjector:
             self.awaiting_approval[params.key] = params.step.removesuffix("#1")
         if isinstance(params, ForwardInput):
             self.awaiting_approval.pop(params.key, None)
-            if self.probe:
-                self.probe.note_call(params)
+            self.requests[params.key] = params.tool, params.request
             number = self.sagas[params.saga] = self.number_saga(params.saga)
             if remote := REMOTE_DECLARATIONS.get(params.tool):
                 if params.key in self.steps_by_effect:

@@ -83,6 +83,7 @@ class LookupProbe:
 
     Args:
         find_runtime: Returns the runtime of the worker that serves a task queue.
+        is_repeated: Returns whether another step of any run has made an equal call.
         patience: No lookup is judged by a delay that is longer.
         repeatable: The steps that may be repeated, because their compensation is known to remove the whole effect.
 
@@ -93,6 +94,7 @@ class LookupProbe:
     def __init__(
         self,
         find_runtime: Callable[[str], WorkerRuntime | None],
+        is_repeated: Callable[[ForwardInput], bool],
         patience: Patience,
         repeatable: Collection[str],
     ) -> None:
@@ -100,11 +102,7 @@ class LookupProbe:
         self._find_runtime = find_runtime
         self._patience = patience
         self._repeatable = repeatable
-        self._requests = dict[str, tuple[str, JsonValue]]()
-
-    def note_call(self, params: ForwardInput) -> None:
-        """Record the request of any of the run's steps."""
-        self._requests[params.key] = params.tool, params.request
+        self._is_repeated = is_repeated
 
     async def run_attempt(
         self,
@@ -120,11 +118,17 @@ class LookupProbe:
         tool = runtime.catalogue.get(params.tool) if runtime else None
         if runtime is None or tool is None or info.attempt > 1:
             return await execute()
-        is_repeated = list(self._requests.values()).count((params.tool, params.request)) > 1
         call = build_call_from_input(tool, params)
-        trial = _Trial(tool, runtime, params, call, snapshot, self._patience, is_repeated)
+        trial = _Trial(tool, runtime, params, call, snapshot, self._patience, self._is_repeated(params))
+        initial = await snapshot()
         earlier = await shield_attempt(trial.ask_before_call(call))
         before = await snapshot()
+        if earlier.is_found_by_key and before != initial and get_step_kind(tool).lookup:
+            why = (
+                "for a call that was never made, the lookup found an effect, and the state changed meanwhile"
+            )
+            self.mistakes[step] = LookupMistake(why, _advice.explain_writing_lookup())
+            return await execute()
         outcome = await execute()
         has_changed = (
             isinstance(outcome, StepResult) and outcome.state is RecordState.APPLIED and outcome.changed
@@ -142,7 +146,7 @@ class LookupProbe:
 
 @dataclass(frozen=True, slots=True)
 class _Trial:
-    """The questions to one step's lookup. `is_repeated` means that the run has made an equal call before."""
+    """The questions to one step's lookup. `is_repeated` means that another step has made an equal call."""
 
     tool: AnyTool
     runtime: WorkerRuntime

@@ -14,6 +14,7 @@ from temporalio.service import RPCError
 
 from rescind._core.contract._activity_checks import read_signature
 from rescind._core.protocol._keys import get_application_queue
+from rescind._core.protocol._payloads import ForwardInput
 from rescind._core.protocol._system_workflows import UndoSagaInput
 from rescind._core.worker._runtime import WorkerRuntime
 from rescind._temporal_compat import get_workflow_run_method, is_dynamic_workflow
@@ -179,10 +180,16 @@ class FaultRunner:
 
     def create_probe(self, repeatable: Collection[str]) -> LookupProbe:
         """Return a probe for one run, which may repeat these steps."""
-        return LookupProbe(
-            lambda queue: self.runtimes.get(get_application_queue(queue)),
-            self._application.patience,
-            repeatable,
+        return LookupProbe(self._find_runtime, self._has_equal_call, self._application.patience, repeatable)
+
+    def _find_runtime(self, queue: str) -> WorkerRuntime | None:
+        return self.runtimes.get(get_application_queue(queue))
+
+    def _has_equal_call(self, params: ForwardInput) -> bool:
+        return any(
+            key != params.key and request == (params.tool, params.request)
+            for run in self.interceptor.runs.values()
+            for key, request in run.requests.items()
         )
 
     async def _run_twice(

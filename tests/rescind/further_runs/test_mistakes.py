@@ -2,7 +2,7 @@
 
 import pytest
 
-from rescind.testing import Fault, RunVerdict
+from rescind.testing import Fault, RunVerdict, check_saga
 from tests.rescind.further_runs import steps
 
 AFTER_RETRY = [Fault.LOST_ONCE, Fault.LOOKUP_LAGS, Fault.REGRETTED]
@@ -51,17 +51,21 @@ async def test_undo_of_the_first_saga_passes_if_it_keeps_the_seconds_work(check)
     assert "a lookup: 1 passed" in str(report.require())
 
 
-async def test_each_wrong_lookup_fails_with_its_own_fix(check):
-    fixes = {
-        "ignored_filter": "by the key alone",
-        "raises_for_nothing": "return None",
-        "returns_false": "such a value",
-        "wrong_type": "what the call returns",
-        "blind": "missed the effect",
-        "unsent_key": "never reads `idempotency_key()`",
-        "any_record": "too broad",
-    }
-    report = await check(*fixes, "pay", faults=[Fault.LOOKUP_CONTRACT])
+@pytest.mark.parametrize(
+    "fixes",
+    [
+        {"raises_for_nothing": "return None", "any_record": "too broad"},
+        in_ci(
+            {"returns_false": "such a value", "wrong_type": "what the call returns", "resends": "only read"}
+        ),
+        in_ci(
+            {"ignored_filter": "by the key alone", "blind": "missed the effect", "unsent_key": "never reads"}
+        ),
+    ],
+    ids=", ".join,
+)
+async def test_each_wrong_lookup_fails_with_its_own_fix(check, fixes):
+    report = await check(*fixes, faults=[Fault.LOOKUP_CONTRACT])
     assert summarize(report) == [(name, Fault.LOOKUP_CONTRACT, RunVerdict.WRONG_RESULT) for name in fixes]
     assert all(fix in point.advice for fix, point in zip(fixes.values(), report.wrong, strict=True)), report
 
@@ -77,6 +81,20 @@ async def test_lookup_that_reads_one_page_fails_and_the_earlier_records_are_undo
 )
 async def test_lookup_passes_if_it_is_late_consumed_or_sees_an_equal_call(check, names):
     report = await check(*names, faults=CONTRACT)
+    assert "a lookup: 1 passed" in str(report.require())
+
+
+@pytest.mark.ci
+async def test_lookup_by_name_may_find_the_equal_call_of_another_run(checked_client):
+    account = steps.open_account()
+    report = await check_saga(
+        steps.RunSteps,
+        lambda: (account, ["by_kind"]),
+        lambda: steps.read_account(account),
+        activities=steps.ACTIVITIES,
+        temporal=checked_client,
+        faults=[Fault.LOOKUP_CONTRACT],
+    )
     assert "a lookup: 1 passed" in str(report.require())
 
 
