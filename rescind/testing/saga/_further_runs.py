@@ -69,7 +69,7 @@ class FurtherRuns:
             for fault in (Fault.LOST_ONCE, Fault.LOOKUP_LAGS)
             if (plan := self._plan_recoveries(source, fault))
         ]
-        if any(map(_has_committed_twice, self.runs)):
+        if any(_has_committed_twice(run) and self.evaluator.evaluate_run(run).is_right for run in self.runs):
             planned.append(
                 self._try_run(f"{Fault.REPEATED.label}, first run undone", self._undo_first_of_two())
             )

@@ -4,6 +4,7 @@ import time
 import uuid
 from dataclasses import dataclass, field
 from datetime import timedelta
+from itertools import takewhile
 
 from temporalio import activity, workflow
 from temporalio.common import RetryPolicy
@@ -107,8 +108,8 @@ def remove_or_ask(account: str, record: str) -> None:
     remove(account, record)
 
 
-def remove_payments(account: str) -> None:
-    RECORDS[account] = [each for each in RECORDS[account] if each.kind != "payment"]
+def remove_with_later(account: str, record: str) -> None:
+    RECORDS[account] = list(takewhile(lambda each: each.id != record, RECORDS[account]))
 
 
 def find(account):
@@ -206,7 +207,7 @@ declare(
     effect_id=lambda args, _: args.account,
     **BY_NAME,
 )
-declare("removes_both", pay, remove_payments, find)
+declare("removes_both", pay, remove_with_later, find)
 declare("false_decline", pay, remove, find, refused=["ConnectionError"])
 declare("idle_undo", pay, lambda: None, find, verify_within=timedelta(seconds=1))
 

@@ -41,7 +41,7 @@ async def test_recovered_step_passes_if_it_is_undone_or_asks_for_an_operator(che
 @pytest.mark.parametrize(("name", "fix"), [("unshared", "effect_id"), in_ci("removes_both", "its own call")])
 async def test_undo_of_the_first_saga_that_removes_the_seconds_work_fails(check, name, fix):
     report = await check(name, faults=[Fault.REPEATED])
-    point = report.wrong[-1]
+    (point,) = report.wrong
     assert (point.step, point.fault, point.found) == (f"further_{name}", Fault.REPEATED, RunVerdict.LOST_WORK)
     assert (point.left, fix in point.advice) == ((), True)
 

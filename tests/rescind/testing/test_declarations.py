@@ -307,7 +307,8 @@ LOST_WORK, SILENT = RunVerdict.LOST_WORK, RunVerdict.SILENT
 SAGAS: dict[str, tuple[Club, dict[str, Any], tuple[Fault, RunVerdict, str] | None]] = {
     "keys": (Club(), {}, None),
     "declined": (Club(on_repeat="decline"), {}, None),
-    "shared": (sharing(searches_by="member"), {}, None),
+    "shared": (sharing(searches_by="member"), ID_BY_MEMBER, None),
+    "shared without an ID": (sharing(searches_by="member"), {}, (REPEATED, LOST_WORK, "`effect_id`")),
     "lag": (Club(lag=LAG), {"max_provider_delay": ENOUGH, "idempotent": False}, None),
     "no lookup": (Club(removes_by="member"), NO_LOOKUP, (REPEATED, LOST_WORK, "`creates=True` is false")),
     "unsure": (
