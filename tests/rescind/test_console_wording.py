@@ -22,7 +22,7 @@ from rescind.console._forms import DecisionForm, UnresolvedCase
 from rescind.console._wording import reword_error, reword_message
 
 COMMAND_OR_CODE = re.compile(r"`| --\w|\brescind \w|\b[Rr]uns? (retry|resolve|waive|confirm|hold)|\w_\w|\.\.")
-NOW = datetime.now(UTC)
+NOW = datetime(2030, 1, 1, tzinfo=UTC)
 HOLD = Hold(who="anna", until=NOW)
 SAGA = OpenSaga("n/order/run", SagaState.OPEN, 0, None, None, None, 1, (), pivot="ship#1")
 STUCK = OpenEffect(
