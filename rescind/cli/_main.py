@@ -28,5 +28,9 @@ def _import_on_first_use() -> None:
 
     The modules themselves cannot say `lazy import`: in a worker, an import would then run inside a workflow task.
     """
-    sys.set_lazy_imports_filter(lambda importer, *_: (importer or "").partition(".")[0] == "rescind")
+
+    def is_own_import(importer: str | None, _module: str, _names: object) -> bool:
+        return (importer or "").partition(".")[0] == "rescind"
+
+    sys.set_lazy_imports_filter(is_own_import)
     sys.set_lazy_imports("all")

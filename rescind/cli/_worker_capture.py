@@ -7,8 +7,8 @@ methods that start a `Worker` are replaced, and no worker ever polls.
 import asyncio
 import runpy
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NoReturn
@@ -76,7 +76,7 @@ class WorkerCapture:
 
     def run(self, program: str, arguments: Sequence[str]) -> None:
         """Run a file or a module as `python` would. This returns only if the program ends before `take_over`."""
-        create_worker = Worker.__init__
+        create_worker: Callable[..., None] = vars(Worker)["__init__"]
 
         def create(worker: Worker, *args: Any, plugins: Sequence[Plugin] = (), **options: Any) -> None:
             create_worker(worker, *args, plugins=plugins, **options)
@@ -118,10 +118,12 @@ class _RunContext(SimplePlugin):
         super().__init__(plugin.name())
         self._plugin = plugin
 
-    def run_replayer(
+    @asynccontextmanager
+    async def run_replayer(
         self,
         replayer: Replayer,
         histories: AsyncIterator[WorkflowHistory],
         next: Callable[[Replayer, AsyncIterator[WorkflowHistory]], _Results],  # noqa: A002  (Temporal's own name)
-    ) -> _Results:
-        return self._plugin.run_replayer(replayer, histories, next)
+    ) -> AsyncGenerator[AsyncIterator[WorkflowReplayResult]]:
+        async with self._plugin.run_replayer(replayer, histories, next) as results:
+            yield results

@@ -151,7 +151,7 @@ import pytest
 import shop
 from rescind import get_saga_report
 from rescind.recovery import UndoSagaInput, start_undo
-from web import app, lifespan
+from web import app, get_status, lifespan
 
 @pytest.fixture
 async def post(client):
@@ -229,7 +229,7 @@ async def test_declined_refund_is_an_error_until_it_is_made(client, post, monkey
         patch.setattr(shop.Service, "cancel", decline_refund)
         assert [await post(f"{decision}/cancel") for _ in range(2)] == [500, 500]
     [(payment, kind, _, _)] = shop.list_records()
-    assert kind == "payment"
+    assert (kind, await get_status(decision)) == ("payment", "needs_a_person")
 
     if decision == "resolve":
         shop.cancel_record(payment, "by hand")
@@ -237,6 +237,7 @@ async def test_declined_refund_is_an_error_until_it_is_made(client, post, monkey
     reconciliation = client.get_workflow_handle(f"rescind-reconcile/{saga}")
     await reconciliation.execute_update(decision, {"step": "charge#1", "who": "anna", "note": "refunded"})
     assert (await post(f"{decision}/cancel"), list_kinds()) == (status, [] if status == 200 else ["payment"])
+    assert await get_status(decision) == ("undone" if status == 200 else "not_clean")
 """
 
 

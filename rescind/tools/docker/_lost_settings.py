@@ -54,10 +54,11 @@ def _without_own_id(inspection: Mapping[str, Any]) -> dict[str, Any]:
 
 def _subtract(value: object, inherited: object) -> object:
     """Return what a container's setting adds to its image's."""
+    added = None if value == inherited else value
     if isinstance(value, dict) and isinstance(inherited, dict):
         members = cast("dict[str, object]", value).items()
         return {name: item for name, item in members if (name, item) not in inherited.items()}
-    return None if value == inherited else cast("object", value)
+    return added
 
 
 def _iter_differences(old: Mapping[str, Any], new: Mapping[str, Any]) -> Iterator[str]:
