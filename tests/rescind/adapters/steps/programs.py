@@ -36,7 +36,7 @@ INFOS: dict[str, list[Any]] = defaultdict(list)
 RUNNING = Counter[str]()
 """By workflow ID: what reached the provider, what `activity.info()` returned, and how many calls have not stopped."""
 
-_PARTICULAR_TO_RUN = ("_id", "_time", "task_token", "task_queue", "workflow_task")
+_PARTICULAR_TO_RUN = ("_id", "_origin", "_time", "task_token", "task_queue", "workflow_task")
 TIMEOUT, _CATCHES = 6 * SECOND, 601
 thread_state, _tenant = threading.local(), ContextVar("tenant", default=None)
 
