@@ -2,10 +2,12 @@
 
 import json
 from importlib.util import find_spec
+from pathlib import Path
 from socketserver import StreamRequestHandler, ThreadingTCPServer
 
 import pytest
 
+import rescind
 from rescind.cli._app import app
 from tests.support.commands import LONG_DEADLINES, invoke
 
@@ -21,6 +23,8 @@ class CommandHandler(StreamRequestHandler):
 
 def locate_in_release(name: str) -> str:
     """Return a deadline's path in the release that this process runs. The alerts moved in 0.10.0."""
+    if not (Path(rescind.__file__).parent / "_core/temporal_reads/_namespace.py").exists():
+        name = name.replace("_core.temporal_reads._namespace._RPC", "_operator._connection.RPC")
     if find_spec("rescind._core.alerts"):
         return name
     return name.replace("alerts._facts", "reconciliation._alert_facts")
