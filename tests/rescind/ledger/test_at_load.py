@@ -31,7 +31,7 @@ def many(server: Server) -> str:
 
 
 @pytest.mark.parametrize(
-    "question", ["list_sagas('', 20)", "list_sagas('ns/', 20)", "sagas_of('order-1000', 20)"]
+    "question", ["list_sagas('', 20, '{}')", "list_sagas('ns/', 20, '{}')", "sagas_of('order-1000', 20)"]
 )
 def test_effects_that_a_list_reads(many: str, question: str) -> None:
     """It counts the effects of twenty sagas at most, however many there are."""
@@ -50,7 +50,7 @@ def test_failover_poll_reads_no_effects(many: str) -> None:
     """Every worker polls all the time, so the poll must not depend on the size of the ledger."""
     with psycopg.connect(many) as connection:
         connection.execute("truncate rescind.incomplete_effect")  # autovacuum never analyzes an empty table
-        connection.execute("select rescind.watch_timeline('ns', 'worker')")
+        connection.execute("select rescind.watch_timeline('ns', 'worker', null, null)")
         scans = "select seq_scan, idx_tup_fetch from pg_stat_xact_user_tables where relname = 'effect'"
         assert connection.execute(scans).fetchone() == (0, 0)
 
