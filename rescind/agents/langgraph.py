@@ -330,7 +330,8 @@ async def _run_tool_call(request: ToolCallRequest, invoke: Callable[[], Awaitabl
     """Run one call of a `ToolNode`, such as that of `create_agent`, which never receives the malformed ones."""
     if not workflow.in_workflow():
         return await invoke()
-    call, tool = request.tool_call, request.tool
+    call = request.tool_call
+    tool = request.tool
     messages = list[Any]()
     with suppress(KeyError, AttributeError):  # the application's state may keep them elsewhere
         messages = get_messages(request.state)

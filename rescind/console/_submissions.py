@@ -1,7 +1,7 @@
 """Answers a repeated submit, such as the second click of a double click, with the result of the first.
 
 A browser abandons the first request and shows only the answer to the second. Each rendered form has a random
-`submission` field, so that a form which was filled in anew is never taken for a repeat.
+`submission` field, so that a form which was filled in again is never taken for a repeat.
 
 Replicas do not share this memory, and need not for safety: a repeat that reaches another one is checked against the
 saga's current state like any form.
