@@ -4,9 +4,9 @@
 
 - `|` separates workflow tasks, and `...` stands for the two that announce and call the pivot, `Pay/pivot | Pay |`.
 - `*` marks the task to which `resume` must reset, and `^` the one that it must choose with `keeps_input`.
-- A capitalized name is a step, and `Label/ask` is one of its other activities. `_describe_activity` lists those and the
-  saga's own. `_add_event` and `_add_message` list timers, children and messages. Other names are undeclared
-  activities.
+- A capitalized name is a step, and `Label/ask` is one of its other activities. `_describe_step_activity` lists those,
+  and `_describe_activity` the saga's own. `_add_event` and `_add_message` list timers, children and messages. Other
+  names are undeclared activities.
 - A call completes before the next task, and a timer fires, unless a colon gives another outcome. One that is `:open`
   can end later, as in `-timer:canceled`.
 - A task with `no_worker` times out before it starts. Its reset point is the first event that arrives meanwhile.
@@ -24,6 +24,7 @@ from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 from typing import Any
 
+from pydantic_core import to_json
 from temporalio.api.history.v1 import HistoryEvent
 from temporalio.api.workflowservice.v1 import DescribeWorkflowExecutionResponse
 from temporalio.client import WorkflowExecutionStatus
@@ -31,8 +32,25 @@ from temporalio.converter import DataConverter, PayloadCodec, WithSerializationC
 from temporalio.service import RPCError, RPCStatusCode
 from temporalio.workflow import ParentClosePolicy
 
+from rescind import Outcome, Restoration, SagaReport
+from rescind._core.approvals._payloads import ApprovalStatus, RecordDecisionInput, RequestApprovalInput
+from rescind._core.contract._models import UndoReason
 from rescind._core.ledger._forward_sagas import StepProgress
+from rescind._core.protocol._checkpoint import BeginUnwindInput, SagaCheckpoint
 from rescind._core.protocol._keys import parse_saga_id, prefix_with_saga_key, shorten_activity_id, shorten_id
+from rescind._core.protocol._payloads import (
+    BeginUnwindResult,
+    ForwardInput,
+    SagaRef,
+    SealInput,
+    SettleInput,
+    StepRef,
+    StepResult,
+    StoreReportInput,
+    UndoInput,
+)
+from rescind._core.protocol._remote_calls import BeginRemoteInput, BeginRemoteResult, FinishRemoteInput
+from rescind._core.protocol._saga_activities import AwaitDecisionInput, DeclarePivotInput
 from rescind._core.resume._reset_point import ResetPlan, plan_reset
 from rescind._core.temporal_reads._workflow_status import describe_owner_workflow
 from rescind._temporal_compat import parse_workflow_description
@@ -41,6 +59,11 @@ SAGA = "order/run-1~own"
 
 _WORD = re.compile(r"(-)?(local\.)?(?:(\w*)~)?([\w/.]+)(?:\((.*)\))?(?::(\w+))?")
 _WITHOUT_EFFECT = ("failed", "rejected", "was_held", "replaced", "called_again")
+_APPROVAL_TYPES = {
+    "approval": "rescind.ask_for_approval",
+    "ask": "rescind.ask_after_failure",
+    "look": "rescind.look_at_approval",
+}
 _TIMER_SUMMARIES = {
     "timer": None,
     "named_timer": "return window",
@@ -51,43 +74,78 @@ _TIMER_SUMMARIES = {
 
 def _encode(*values: Any) -> dict[str, Any]:
     metadata = {"encoding": b"json/plain"}
-    return {"payloads": [{"metadata": metadata, "data": json.dumps(value).encode()} for value in values]}
+    return {"payloads": [{"metadata": metadata, "data": to_json(value)} for value in values]}
 
 
 def _describe_activity(saga: str, name: str, argument: str | None) -> tuple[str, Any, Any]:
     """Return an activity's type, input and result. `argument` is what the line has in parentheses."""
-    tool, _, action = name.partition("/")
-    whole, named_step = {"saga": saga, "epoch": 0}, argument and f"{argument}#1"
-    if not tool[0].isupper():
-        report = whole | {"report": {"failed_at": named_step, "beside": ["cheque"]}}
-        return {
-            "unwind": ("rescind.open_unwind", whole, {}),
-            "report": ("rescind.report", report, []),
-            "report_locally": ("rescind.report_locally", report, report),
-            "seal": ("rescind.seal", whole, None),
-            "is_key_used": ("rescind.is_key_used", whole, True),
-        }.get(name) or (name, json.loads(argument or '"text"'), json.loads(argument or "null"))
-    step = whole | {"step": f"{tool}#1", "seq": [1], "tool": f"remote.{tool.lower()}"}
-    call, undo, answer = step | {"asked": False}, step | {"whole": False}, {"state": argument or "waiting"}
-    reads = {} if argument == "0.7.0" else {"read_only_calls": [argument] if argument else []}
+    if name[0].isupper():
+        return _describe_step_activity(saga, name, argument)
+    whole = {"saga": saga, "epoch": 0}
+    failed_at = argument and f"{argument}#1"
+    report = SagaReport(saga=saga, outcome=Outcome.INCOMPLETE, failed_at=failed_at, beside=["cheque"])
+    stored = StoreReportInput(**whole, report=report.model_dump(mode="json"), table=[])
+    unwind = BeginUnwindInput(**whole, expected=SagaCheckpoint())
     return {
-        "": (f"{tool}.step", call, {"state": "applied", "order": step}),
-        "pivot": ("rescind.declare_pivot", step | reads, None),
-        "approval": ("rescind.ask_for_approval", step, answer),
-        "ask": ("rescind.ask_after_failure", step, answer),
-        "decision": ("rescind.await_decision", step, None),
-        "look": ("rescind.look_at_approval", step, answer),
-        "answer": ("rescind.take_approval", step, {}),
-        "begin": (f"{tool}.step", call, {"state": argument or "intended", "began_at": "2026-01-01T00:00Z"}),
-        "finish": ("rescind.finish_remote", whole | {"step": step}, {"state": "applied"}),
-        "settle": ("rescind.settle", step, {"state": argument or "absent"}),
+        "unwind": ("rescind.open_unwind", unwind, BeginUnwindResult(standing=[])),
+        "report": ("rescind.report", stored, []),
+        "report_locally": ("rescind.report_locally", stored, stored),
+        "seal": ("rescind.seal", SealInput(**whole, digest="", table=[]), []),
+        "is_key_used": ("rescind.is_key_used", SagaRef(**whole), True),
+    }.get(name) or (name, json.loads(argument or '"text"'), json.loads(argument or "null"))
+
+
+def _describe_step_activity(saga: str, name: str, argument: str | None) -> tuple[str, Any, Any]:
+    tool, _, action = name.partition("/")
+    step = StepRef(saga=saga, epoch=0, step=f"{tool}#1", seq=(1,), tool=f"remote.{tool.lower()}")
+    names = dict(step)
+    request = RequestApprovalInput(**names, request=None, people=1, seconds=60, has_failed=action == "ask")
+    match action:
+        case "":
+            return (
+                f"{tool}.step",
+                ForwardInput(**names, request=None),
+                StepResult(state="applied", order=step),
+            )
+        case "pivot":
+            pivot = DeclarePivotInput(**names, digest="", read_only_calls=[argument] if argument else [])
+            omitted = {"read_only_calls"} if argument == "0.7.0" else None
+            return "rescind.declare_pivot", pivot.model_dump(exclude=omitted), None
+        case "approval" | "ask" | "look":
+            return _APPROVAL_TYPES[action], request, ApprovalStatus(state=argument or "waiting")
+        case "decision":
+            return "rescind.await_decision", AwaitDecisionInput(**names), None
+        case "answer":
+            vote = RecordDecisionInput(**names, digest="", verdict="approve", who="anna", note=None, word="1")
+            return "rescind.take_approval", vote, ApprovalStatus(state="granted")
+        case "begin":
+            begun = BeginRemoteResult(state=argument or "intended", began_at=datetime.now(UTC))
+            return f"{tool}.step", BeginRemoteInput(**names, request=None, seconds=60), begun
+        case "finish":
+            finish = FinishRemoteInput(saga=saga, epoch=0, step=step, attempt=1, outcome="applied")
+            return "rescind.finish_remote", finish, StepResult(state="applied")
+        case "settle":
+            return "rescind.settle", SettleInput(**names), StepResult(state=argument or "absent")
+    named_step = argument and f"{argument}#1"
+    why = {
         # The workflow asks for an undo, or calls the compensation itself.
-        "undo": (f"{tool}.undo", undo | {"why": {"kind": "rolled_back"}}, {}),
-        "compensate": (f"{tool}.undo", undo, {}),
+        "undo": UndoReason(kind="rolled_back"),
+        "compensate": None,
         # A savepoint fails, perhaps at the named step. Its further undos name the step that was undone first.
-        "rollback": (f"{tool}.undo", undo | {"why": {"kind": "failed", "step": named_step}}, {}),
-        "undo_after": (f"{tool}.undo", undo | {"why": named_step}, {}),
+        "rollback": UndoReason(kind="failed", step=named_step),
+        "undo_after": named_step,
     }[action]
+    return f"{tool}.undo", UndoInput(**names, whole=False, why=why), Restoration.exact()
+
+
+def _make_activity_id(saga: str, name: str, activity_type: str) -> str:
+    tool, slash, action = name.partition("/")
+    if activity_type.endswith(".undo"):
+        action = "undo"
+    own_id = f"{tool}#1" if action == "begin" else f"{tool}#1{slash}{action}"
+    if tool[0].islower() and activity_type.startswith("rescind."):
+        own_id = name
+    return shorten_activity_id(prefix_with_saga_key(saga, own_id))
 
 
 class Run:
@@ -228,8 +286,8 @@ class Run:
     ) -> Any:
         saga = SAGA if key is None else f"order/run-1~{key}".rstrip("~")
         kind, params, result = _describe_activity(saga, name, argument)
-        tool, slash, action = name.partition("/")
-        activity_id = shorten_activity_id(prefix_with_saga_key(saga, f"{tool}#1{slash}{action}"))
+        tool = name.partition("/")[0]
+        activity_id = _make_activity_id(saga, name, kind)
         if key is None and tool[0].isupper():
             self._progress[tool] = "done"
         if not local_outcome:
