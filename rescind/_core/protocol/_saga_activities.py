@@ -63,6 +63,9 @@ SEND_NOTICE_ACTIVITY: ActivitySpec[Notice, None] = ActivitySpec("rescind.send_no
 SEAL_ACTIVITY_NAME = "rescind.seal"
 SEAL_ACTIVITY = ActivitySpec(SEAL_ACTIVITY_NAME, SealInput, FinalStepTable)
 
+OPERATOR_ACTION_ACTIVITY_NAME = "rescind.take_word"
+"""The activity that records an operator's decision. Its spec is in `reconciliation/_payloads.py`."""
+
 
 class DeclarePivotInput(StepRef):
     """Announces a call to the saga's pivot. `digest` is that of the applied steps, as for the seal.

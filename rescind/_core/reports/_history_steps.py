@@ -34,9 +34,8 @@ from rescind._core.protocol._keys import SagaId, prefix_with_saga_key, shorten_a
 from rescind._core.protocol._report import StepReport, read_possible_duplicate
 from rescind._core.protocol._states import CLEARED_STATES, RecordState
 from rescind._core.reconciliation._payloads import OPERATOR_ACTION_ACTIVITY
-from rescind._core.temporal_reads._run_events import ActivityEvents, RunEvents
+from rescind._core.temporal_reads._run_events import ActivityEvents, RunEvents, is_unkeyed_seal
 from rescind._core.temporal_reads._run_events import parse_or_none as parse_or_none  # noqa: PLC0414  (re-exported)
-from rescind._core.temporal_reads._workflow_status import is_unkeyed_seal
 from rescind._temporal_compat import get_handle_client
 
 
@@ -100,7 +99,7 @@ class SagaActivity(ActivityEvents):
             this, for an activity that has not ended. It then also replaces `attempts`, and the `result` of an undo.
     """
 
-    run: RunHistory
+    run: RunHistory = field(kw_only=True)
     params: dict[str, Any] = field(default_factory=dict[str, Any])
     role: Role | None = None
     result: Any = None
@@ -158,23 +157,17 @@ class RunHistory(RunEvents):
     ) -> None:
         super().__init__(namespace, workflow_id, run_id)
         self.activities: list[SagaActivity] = []
-        self.close_time: datetime | None = None
         self._converter = converter
         self._is_strict = is_strict
         # The marker of a local undo has only an ID such as `charge#1/undo`. This maps `charge#1` to its step.
         self._steps_by_activity_id: dict[str, _payloads.StepRef] = {}
-
-    @property
-    def first_run_id(self) -> str:
-        """The first run of the execution chain."""
-        return self.first_event.workflow_execution_started_event_attributes.first_execution_run_id
 
     async def read(self, events: AsyncIterable[HistoryEvent]) -> RunHistory:
         """Process the run's events and return this object."""
         # Read all events first, because later ones add the outcome to an activity that an earlier one began.
         all_begun = [begun async for event in events if (begun := self.add_event(event))]
         for joined in all_begun:
-            activity = SagaActivity(self, **vars(joined))
+            activity = SagaActivity(**vars(joined))
             if activity.context.is_local:
                 await self._add_local_activity(activity)
                 continue
@@ -231,7 +224,7 @@ class RunHistory(RunEvents):
             return
         if name == _saga_activities.STORE_REPORT_LOCALLY_ACTIVITY.name and activity.has_succeeded:
             self._add(activity, activity.result)
-        elif is_unkeyed_seal(name, activity_id):
+        elif is_unkeyed_seal(activity.scheduled):
             self._add(activity, {"saga": str(SagaId(self.workflow_id, self.first_run_id))})
         elif _get_role(activity) is Role.UNDO:
             step = self._steps_by_activity_id.get(activity_id.rpartition("/undo")[0])

@@ -16,8 +16,10 @@ from temporalio.api.failure.v1 import Failure
 from temporalio.api.history.v1 import ActivityTaskScheduledEventAttributes, HistoryEvent
 from temporalio.converter import ActivitySerializationContext, DataConverter
 
-from rescind._core.protocol._payloads import FailedAttempt, StepRef
-from rescind._core.temporal_reads._workflow_status import LOCAL_ACTIVITY_MARKER
+from rescind._core.protocol._payloads import FailedAttempt, StepRef, is_internal_activity
+from rescind._core.protocol._saga_activities import SEAL_ACTIVITY_NAME
+
+LOCAL_ACTIVITY_MARKER = "core_local_activity"
 
 STEP_ACTIVITY_ID = re.compile(r"(?P<step>.*(#\d+|~[0-9a-f]{32}))(/(?P<action>[^#]*?)(-\d+)?)?", re.DOTALL)
 """Splits an ID such as `charge#1/undo-2`. A long step name ends in a hash.
@@ -35,6 +37,7 @@ class ActivityEvents:
     """What the events read so far show about a regular or local activity.
 
     Attributes:
+        run: The workflow run that scheduled it.
         event: The event that scheduled it, or the marker of a local activity.
         scheduled: Its options. For a local activity, only the type, ID and task queue are set.
         context: What a converter needs to decode its payloads.
@@ -45,6 +48,7 @@ class ActivityEvents:
         failure: Its failure, if any. A cancellation has none.
     """
 
+    run: RunEvents
     event: HistoryEvent
     scheduled: ActivityTaskScheduledEventAttributes
     context: ActivitySerializationContext
@@ -53,6 +57,21 @@ class ActivityEvents:
     closed_at: datetime | None = None
     result_payloads: Sequence[Payload] = ()
     failure: Failure | None = None
+
+    @property
+    def name(self) -> str:
+        """The activity type."""
+        return self.scheduled.activity_type.name
+
+    @property
+    def is_internal(self) -> bool:
+        """Whether its type is one of Rescind's own. The activities of a step have the application's types."""
+        return is_internal_activity(self.name)
+
+    @property
+    def is_local(self) -> bool:
+        """Whether it is a local activity."""
+        return self.context.is_local
 
     @property
     def has_succeeded(self) -> bool:
@@ -70,6 +89,11 @@ class ActivityEvents:
     def id_parts(self) -> re.Match[str] | None:
         """The step and the action that its ID names, provided that it belongs to a step."""
         return STEP_ACTIVITY_ID.fullmatch(self.scheduled.activity_id)
+
+    @property
+    def saga_key(self) -> str:
+        """The key in the ID of a seal or an unwind, such as `may~seal`. It is empty for a saga without a key."""
+        return self.scheduled.activity_id.rpartition("~")[0]
 
     async def is_of_step(self, converter: DataConverter) -> bool | None:
         """Return whether it calls, settles or undoes a step. None means that its own events do not show that.
@@ -113,16 +137,28 @@ class RunEvents:
     """What the events read so far show about one run.
 
     Attributes:
+        workflow_type: The run's workflow type. Its first event sets it.
+        close_time: When the run closed. Only a repair passes it, so for a report it is None even after the run's end.
         child_starts: The events that started child workflows.
         reset_run_ids: The runs from which this one was reset.
         has_started: Whether a worker has ever started a workflow task.
         has_open_task: Whether the last workflow task that was started has not completed.
     """
 
-    def __init__(self, namespace: str, workflow_id: str, run_id: str) -> None:
+    def __init__(
+        self,
+        namespace: str,
+        workflow_id: str,
+        run_id: str,
+        *,
+        workflow_type: str = "",
+        close_time: datetime | None = None,
+    ) -> None:
         self._namespace = namespace
         self.workflow_id = workflow_id
         self.run_id = run_id
+        self.workflow_type = workflow_type
+        self.close_time = close_time
         self.first_event = HistoryEvent()
         self.last_event = self.first_event
         self.child_starts: list[HistoryEvent] = []
@@ -132,9 +168,14 @@ class RunEvents:
         self._pending: dict[int, ActivityEvents] = {}  # by the ID of the event that scheduled the activity
 
     @property
-    def workflow_type(self) -> str:
-        """The run's workflow type."""
-        return self.first_event.workflow_execution_started_event_attributes.workflow_type.name
+    def first_run_id(self) -> str:
+        """The first run of the execution chain."""
+        return self.first_event.workflow_execution_started_event_attributes.first_execution_run_id
+
+    @property
+    def task_queue(self) -> str:
+        """The workflow's task queue."""
+        return self.first_event.workflow_execution_started_event_attributes.task_queue.name
 
     def add_event(self, event: HistoryEvent) -> ActivityEvents | None:
         """Take the run's next event, and return the activity that it begins, if any.
@@ -148,6 +189,7 @@ class RunEvents:
         match kind.removesuffix("_event_attributes"):
             case "workflow_execution_started":
                 self.first_event = event
+                self.workflow_type = attributes.workflow_type.name
             case "workflow_task_started":
                 self.has_started = True
                 self.has_open_task = True
@@ -175,11 +217,8 @@ class RunEvents:
 
     def _read_local_activity(self, event: HistoryEvent) -> ActivityEvents:
         marker = event.marker_recorded_event_attributes
-        data = json.loads(marker.details["data"].payloads[0].data)
-        queue = self.first_event.workflow_execution_started_event_attributes.task_queue
-        scheduled = ActivityTaskScheduledEventAttributes(activity_id=data["activity_id"])
-        scheduled.activity_type.name = data["activity_type"]
-        scheduled.task_queue.name = queue.name
+        scheduled = read_scheduled(event)
+        scheduled.task_queue.name = self.task_queue
         activity = self._make_activity(event, scheduled)
         activity.closed_at = event.event_time.ToDatetime(UTC)
         if "result" in marker.details:
@@ -197,7 +236,23 @@ class RunEvents:
         context = make_activity_context(
             self._namespace, self.workflow_id, self.workflow_type, scheduled, is_local=is_local
         )
-        return ActivityEvents(event=event, scheduled=scheduled, context=context)
+        return ActivityEvents(run=self, event=event, scheduled=scheduled, context=context)
+
+
+def read_scheduled(event: HistoryEvent) -> ActivityTaskScheduledEventAttributes:
+    """Return the options of the activity that an event begins, or empty ones. A local one has only a type and an ID."""
+    marker = event.marker_recorded_event_attributes
+    if marker.marker_name != LOCAL_ACTIVITY_MARKER:
+        return event.activity_task_scheduled_event_attributes
+    data = json.loads(marker.details["data"].payloads[0].data)
+    scheduled = ActivityTaskScheduledEventAttributes(activity_id=data["activity_id"])
+    scheduled.activity_type.name = data["activity_type"]
+    return scheduled
+
+
+def is_unkeyed_seal(scheduled: ActivityTaskScheduledEventAttributes) -> bool:
+    """Return whether an activity seals a saga without a key."""
+    return scheduled.activity_type.name == SEAL_ACTIVITY_NAME and "~" not in scheduled.activity_id
 
 
 def make_activity_context(

@@ -7,7 +7,6 @@ Callers may undo a saga whose owner is CLOSED, so an open workflow counts as CLO
 or an unanswered Query must leave it RUNNING.
 """
 
-import json
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -49,9 +48,9 @@ from rescind._core.protocol._saga_activities import (
     CHILD_SAGA_MARKER,
     OPEN_SAGA_HEADER_PREFIX,
     OPEN_SAGA_QUERY,
-    SEAL_ACTIVITY_NAME,
 )
 from rescind._core.protocol._states import SagaState
+from rescind._core.temporal_reads._run_events import LOCAL_ACTIVITY_MARKER, is_unkeyed_seal, read_scheduled
 from rescind._temporal_compat import parse_workflow_description
 
 _CLOSED_STATUSES = {
@@ -66,8 +65,6 @@ _CLOSED_STATUSES = {
 
 OPEN_RUNS_QUERY = " AND ".join(f"ExecutionStatus != '{name}'" for name in _CLOSED_STATUSES.values())
 """`is_run_open` as a visibility query."""
-
-LOCAL_ACTIVITY_MARKER = "core_local_activity"
 
 PATCH_MARKER = "core_patch"
 
@@ -489,16 +486,13 @@ async def has_sealed_saga(client: Client, run: WorkflowExecutionDescription) -> 
     """Return whether a run's history shows a successful seal of a saga without a key. It is usually near the end."""
     completed: set[int] = set()
     async for event in read_history_backwards(client, run):
-        activity = event.activity_task_scheduled_event_attributes
-        marker = event.marker_recorded_event_attributes
         # Read backwards, an activity's completion comes before the event that scheduled it.
         completed.add(event.activity_task_completed_event_attributes.scheduled_event_id)
-        if event.event_id in completed and is_unkeyed_seal(activity.activity_type.name, activity.activity_id):
+        has_succeeded = (
+            event.event_id in completed or "result" in event.marker_recorded_event_attributes.details
+        )
+        if has_succeeded and is_unkeyed_seal(read_scheduled(event)):
             return True
-        if marker.marker_name == LOCAL_ACTIVITY_MARKER and "result" in marker.details:
-            data = json.loads(marker.details["data"].payloads[0].data)
-            if is_unkeyed_seal(data["activity_type"], data["activity_id"]):
-                return True
     return False
 
 
@@ -528,8 +522,3 @@ async def read_history_backwards(
         if not page.next_page_token:
             return
         request.next_page_token = page.next_page_token
-
-
-def is_unkeyed_seal(activity_type: str, activity_id: str) -> bool:
-    """Return whether an activity seals a saga without a key."""
-    return activity_type == SEAL_ACTIVITY_NAME and "~" not in activity_id

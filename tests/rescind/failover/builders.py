@@ -31,7 +31,7 @@ START = datetime.now(UTC) - timedelta(days=1)
 
 def make_run(run_id: str = "this-run", *, is_open: bool = False) -> RunHistory:
     run = RunHistory(DataConverter.default, "default", "order", run_id)
-    run.first_event.workflow_execution_started_event_attributes.workflow_type.name = "Order"
+    run.workflow_type = "Order"
     run.close_time = None if is_open else START + timedelta(hours=1)
     return run
 
@@ -49,10 +49,10 @@ def activity(
     )
     context = make_activity_context("default", "order", "Order", scheduled)
     return SagaActivity(
-        make_run(),
         STEP | params,
         role,
         result,
+        run=make_run(),
         event=HistoryEvent(),
         scheduled=scheduled,
         context=context,
