@@ -21,21 +21,27 @@ from temporalio.client import Client
 from temporalio.converter import WorkflowSerializationContext
 
 from rescind._core.approvals._decisions import Verdict
-from rescind._core.approvals._payloads import REQUEST_APPROVAL_ACTIVITY, REQUEST_DECISION_ACTIVITY
 from rescind._core.contract._errors import truncate_and_escape
+from rescind._core.contract._models import UndoReason
 from rescind._core.contract._sentences import APPROVAL_TIMER_PREFIX, OPERATOR_TIMER_PREFIX
 from rescind._core.ledger._forward_sagas import StepProgress
 from rescind._core.protocol._keys import parse_saga_id, prefix_with_saga_key, shorten_activity_id, shorten_id
-from rescind._core.protocol._payloads import StepRef, is_internal_activity
-from rescind._core.protocol._remote_calls import FINISH_REMOTE_ACTIVITY
-from rescind._core.protocol._saga_activities import DECLARE_PIVOT_ACTIVITY
+from rescind._core.protocol._payloads import ForwardInput, UndoInput, is_internal_activity
+from rescind._core.protocol._saga_activities import DECLARE_PIVOT_ACTIVITY, RECORD_EXPLICIT_UNDO_ACTIVITY
+from rescind._core.protocol._states import GateState
 from rescind._core.protocol._system_workflows import REFRESH_SIGNAL
 from rescind._core.saga._agent_frameworks import get_recorded_name
 from rescind._core.saga._patches import MAX_MARKER_NAME_BYTES, Marker
-from rescind._core.temporal_reads._run_events import ActivityEvents, RunEvents, parse_or_none
+from rescind._core.temporal_reads._call_decoder import decode_input_and_result
+from rescind._core.temporal_reads._history_call import (
+    APPROVAL_REQUESTS,
+    REPORT_ACTIVITIES,
+    HistoryCall,
+    ReportSummary,
+    summarize_report,
+)
+from rescind._core.temporal_reads._run_events import ActivityEvents, RunEvents
 from rescind._core.temporal_reads._workflow_status import PATCH_MARKER
-
-_REQUESTS = (REQUEST_APPROVAL_ACTIVITY.name, REQUEST_DECISION_ACTIVITY.name)
 
 _TIMER_MARGIN = timedelta(minutes=10)
 """A timer with less time left would expire while the reset workflow catches up."""
@@ -133,7 +139,7 @@ class ClosedRun(RunEvents):
         last_message: The last signal or Update, apart from decisions about steps.
         message_count: The number of those signals and Updates.
         forked_at: The point to which the last reset took the run's predecessor, or 0.
-        report: The saga's report as JSON, if its block has ended.
+        report: The saga's report, which is empty unless its block has ended.
         remote_calls: The activities that allowed a remote step's call, each with the step's tool.
         read_only_calls: What the saga had declared at its pivot, or None if its release did not record that.
     """
@@ -159,9 +165,9 @@ class ClosedRun(RunEvents):
         self.last_message = 0
         self.message_count = 0
         self.forked_at = 0
-        self.report: dict[str, Any] = {}
+        self.report = ReportSummary()
         self.remote_calls: list[tuple[RunCall, str]] = []
-        self.read_only_calls: list[str] | None = None
+        self.read_only_calls: tuple[str, ...] | None = None
         self._markers = set[str]()
 
     def was_called_in_block(self, name: str) -> bool:
@@ -257,65 +263,62 @@ class ClosedRun(RunEvents):
 
     async def _identify(self, call: RunCall) -> None:
         """Find out to which saga and step a call belongs, if any, and note what it shows about the saga."""
-        activity = call.activity
-        params: Any = {}
-        output: Any = {}
-        quick_step = None
-        if activity:
-            params = await self._decode(activity, activity.scheduled.input.payloads)
-            output = await self._decode(activity, activity.result_payloads)
-            call.listed_name = get_recorded_name(activity.scheduled, params)
-            if activity.context.is_local:
-                # The history has no input of a local activity. A quick step's result repeats it under `order`.
-                params = output if is_internal_activity(call.name) else output.get("order")
-                quick_step = self._quick_ids.get(activity.scheduled.activity_id)
-        # The input that finishes a remote call has its `StepRef` under `step`. Any other step's input is one itself.
-        nests_step = call.name == FINISH_REMOTE_ACTIVITY.name and params
-        step = parse_or_none(params["step"] if nests_step else params, StepRef)
-
-        if step:
-            call.saga = step.saga
-            call.step = step.step
-        elif quick_step:  # it has failed, and so has no result
-            call.saga = self.saga
-            call.step = quick_step
-        elif is_internal_activity(call.name) and params:
-            call.saga = params.get("saga", "")
-        elif begin := self._find_remote_begin(call):
+        if call.activity:
+            decoded = await decode_input_and_result(self._client.data_converter, call.activity)
+            self._describe_activity(call, decoded)
+            if call.saga == self.saga:
+                self._note_own_activity(call, decoded)
+            self._note_quick_undo(call, decoded)
+        if not call.saga and (begin := self._find_remote_begin(call)):
             call.saga = begin.saga
             call.step = begin.step
-        # Among the inputs that name a step, only `ForwardInput` has the field `asked`.
-        call.is_forward = bool(step and "asked" in params) or quick_step is not None
-        call.is_open_request = call.name in _REQUESTS and output.get("state") == "waiting"
 
-        self._note_undo(call, params or {})
-        if step and output.get("state") == "intended" and output.get("began_at"):
-            self.remote_calls.append((call, step.tool))
-        if call.saga == self.saga and params and "report" in params:
-            self.report = params["report"]
-        if call.saga == self.saga and call.name == DECLARE_PIVOT_ACTIVITY.name:
-            self.read_only_calls = params.get("read_only_calls")
+    def _describe_activity(self, call: RunCall, decoded: HistoryCall) -> None:
+        # A quick step that has failed has no result, so only its ID names it.
+        quick_step = self._quick_ids.get(decoded.scheduled.activity_id) if decoded.is_local else None
+        call.saga = decoded.saga
+        # The record of a workflow's own call to a compensation counts as a call of the whole saga.
+        if decoded.step and not decoded.has_type(RECORD_EXPLICIT_UNDO_ACTIVITY):
+            call.step = decoded.step.step
+        elif quick_step:
+            call.saga = self.saga
+            call.step = quick_step
+        call.listed_name = get_recorded_name(decoded.scheduled, decoded.input_json)
+        call.is_forward = isinstance(decoded.tool_input, ForwardInput) or quick_step is not None
+        request = decoded.read_result(*APPROVAL_REQUESTS)
+        call.is_open_request = request is not None and request.state is GateState.WAITING
+        begin = decoded.remote_begin
+        if decoded.step and begin and begin.began_at:
+            self.remote_calls.append((call, decoded.step.tool))
 
-    def _note_undo(self, call: RunCall, params: dict[str, Any]) -> None:
-        """Record a call that compensates a step. The history has no input of a local call, but has its ID."""
-        name = None
-        if call.activity and call.activity.context.is_local:
-            name = self._quick_ids.get(call.activity.scheduled.activity_id.rpartition("/undo")[0])
-        elif call.saga == self.saga and "whole" in params:  # a field of `UndoInput`
-            name = call.step
-            self._note_undo_reason(params.get("why"))
-        if name:
-            self.undo_tasks[name] = call.task
-            if self._is_rolling_back:
-                self.rolled_back_at = call.task
+    def _note_own_activity(self, call: RunCall, decoded: HistoryCall) -> None:
+        """Note the saga's report, the announcement of its pivot, or a regular activity that undoes a step."""
+        if stored := decoded.read_input(*REPORT_ACTIVITIES):
+            self.report = summarize_report(stored.report)
+        elif announcement := decoded.read_input(DECLARE_PIVOT_ACTIVITY):
+            self.read_only_calls = announcement.read_only_calls
+        elif isinstance(decoded.tool_input, UndoInput):
+            self._note_undo_reason(decoded.tool_input.why)
+            self._note_undo(call.step, call.task)
 
-    def _note_undo_reason(self, why: Any) -> None:
+    def _note_quick_undo(self, call: RunCall, decoded: HistoryCall) -> None:
+        """Note a local activity that undoes one of the ledger's steps. Only its ID names that step."""
+        step = self._quick_ids.get(decoded.scheduled.activity_id.rpartition("/undo")[0])
+        if step and decoded.is_local:
+            self._note_undo(step, call.task)
+
+    def _note_undo(self, step: str, task: int) -> None:
+        self.undo_tasks[step] = task
+        if self._is_rolling_back:
+            self.rolled_back_at = task
+
+    def _note_undo_reason(self, why: UndoReason | str | None) -> None:
         """Note whether a failure has caused this undo, or the workflow has asked for it."""
         if isinstance(why, str):
             return  # only the first compensation of a rollback has its reason, and the others name that step
-        self._is_rolling_back = why is not None and why["kind"] != "rolled_back"
+        self._is_rolling_back = why is not None and why.kind != "rolled_back"
         if why and self._is_rolling_back:
-            self.rolled_back_by = why.get("step")
+            self.rolled_back_by = why.step
 
     def _find_remote_begin(self, call: RunCall) -> RunCall | None:
         """Return the activity that recorded the start of this call, if it is the call of a remote step."""
@@ -326,10 +329,3 @@ class ClosedRun(RunEvents):
             if self.by_step[begin.step][-1:] == [begin]:  # no other call has been assigned to that step since
                 return begin
         return None
-
-    async def _decode(self, activity: ActivityEvents, payloads: Sequence[Payload]) -> Any:
-        """Return the first payload as a dict, or an empty dict if it is unreadable or no JSON object."""
-        with suppress(Exception):  # an application's codec may raise anything
-            [value] = await self._client.data_converter.with_context(activity.context).decode(payloads[:1])
-            return {**value}
-        return {}

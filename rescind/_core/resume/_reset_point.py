@@ -280,7 +280,7 @@ def _find_kept_undo(run: ClosedRun, called: float, *, is_rejected: bool) -> floa
         # The operator may have corrected the data that is read, or have sent it in a signal.
         has_later_message = run.last_message > called
         return called if has_read or has_later_message else undone
-    survived_failure = run.rolled_back_by not in (None, run.report.get("failed_at"))
+    survived_failure = run.rolled_back_by not in (None, run.report.failed_at)
     if has_read and survived_failure and not run.stopped_by:
         return called  # the block went on after that savepoint's rollback, so the read may be what ended it
     has_failure = any(call.has_failed and called < call.end <= undone for call in run.calls)
@@ -336,7 +336,7 @@ def _list_stops(run: ClosedRun, last_call: int) -> Iterator[_Span]:
     failures = [call.end for call in run.calls if call.has_failed and not call.saga and call.end > last_step]
     deadlines = [timer.end for timer in run.timers.values() if timer.has_fired and timer.end > last_call]
     # If the workflow does not ask an operator about the step, as in a savepoint, it would raise that error again.
-    fatal = run.by_step[run.report.get("failed_at") or _NO_STEP]
+    fatal = run.by_step[run.report.failed_at or _NO_STEP]
     if not any(call.name == REQUEST_DECISION_ACTIVITY.name for call in fatal):
         failures += [call.end for call in fatal if call.has_failed]
     yield _Span(min([end, *failures, *deadlines]), math.inf)
@@ -404,7 +404,7 @@ def _find_answer(run: ClosedRun, request: RunCall) -> float:
 
 def _was_continued(run: ClosedRun, request: RunCall) -> bool:
     """Return whether the block went on after a failed step, unlike one that was confirmed only after it had ended."""
-    return run.steps[request.step].progress == "done" and run.report.get("failed_at") != request.step
+    return run.steps[request.step].progress == "done" and run.report.failed_at != request.step
 
 
 def _list_waits(run: ClosedRun) -> Iterator[tuple[str, _Span]]:
@@ -482,8 +482,7 @@ def _list_writes(run: ClosedRun) -> list[RunCall]:
     reported_at = max((call.task for call in run.by_step[""] if call.name in _REPORT_ACTIVITIES), default=0)
 
     def is_read(call: RunCall) -> bool:
-        # `beside` is the report's list of untracked calls.
-        if not call.activity or call.listed_name in run.report.get("beside", ()):
+        if not call.activity or call.listed_name in run.report.untracked_calls:
             return False
         return call.task < reported_at and run.was_called_in_block(call.name)
 
@@ -529,15 +528,15 @@ def _find_other_saga(run: ClosedRun, point: int) -> str | None:
             continue
         if call.end > point:
             return call.saga
-        # A saga without a key may have ended by a local seal, which names no saga. `plan_reset` asks the ledger.
+        # `plan_reset` asks the ledger about a saga without a key, which the end of the workflow may have undone.
         if call.saga not in ended and parse_saga_id(call.saga).key:
             return call.saga
-    return next((call.saga for call in endings if call.task >= point), None)
+    return next((call.saga for call in reversed(endings) if call.task >= point), None)
 
 
 def _find_own_obstacle(run: ClosedRun, point: int) -> str | None:
     """Return why the saga's own block could not finish from this point."""
-    failed = run.steps.get(run.report.get("failed_at", ""))
+    failed = run.steps.get(run.report.failed_at or "")
     if failed and failed.progress == "replaced":
         return (
             f"its block went on after {failed.step} had failed, and then ended with that error. What it did "

@@ -157,7 +157,7 @@ class Run:
         self.marks: dict[str, int] = {}
         self._progress: dict[str, str] = {}
         self._begun: dict[tuple[str | None, str], Any] = {}
-        self._emit("workflow_execution_started")
+        self._emit("workflow_execution_started", first_execution_run_id="run-1")
         for task in script.split("|"):
             self._add_task(task)
         if script.endswith("terminate"):

@@ -28,6 +28,7 @@ LONG_READ = "read" * 30
         "another saga is still unwinding": ("k~Van | k~unwind | ... terminate", "order~k"),
         "another saga commits at the point": ("k~Van | ... k~seal | terminate", "order~k"),
         "a local commit does not hide that": ("k~Van | ... local.~seal k~seal | terminate", "order~k"),
+        "the saga without a key commits locally at the point": ("~Van | ... local.~seal | complete", "order"),
         "another saga reports later": ("k~Van | ... | k~report | terminate", "order~k"),
         "a step of the saga without a key still ran": ("~Van:open | ... -~Van | terminate", "order"),
         "a fallback preceded the error": (
