@@ -7,10 +7,9 @@ started moments ago, because Temporal updates that list with a delay.
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Collection, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 
-from temporalio.api.enums.v1 import PendingActivityState
 from temporalio.api.workflow.v1 import WorkflowExecutionInfo
 from temporalio.client import Client
 from temporalio.service import RPCError, RPCStatusCode
@@ -18,14 +17,11 @@ from temporalio.service import RPCError, RPCStatusCode
 from rescind._core._timings import TIMINGS
 from rescind._core.protocol._keys import get_foreign_namespace_id
 from rescind._core.protocol._saga_activities import RECORD_OVERLAPPING_CALL_ACTIVITY
-from rescind._core.reports._history_steps import (
-    Role,
-    RunHistory,
-    SagaActivity,
-    UnreadableHistoryError,
-    read_run,
-)
 from rescind._core.sweeper._workflow import SWEEP_WORKFLOW
+from rescind._core.temporal_reads._history_call import (
+    HistoryCall,
+)
+from rescind._core.temporal_reads._run_history import RunHistory, UnreadableHistoryError, read_run
 from rescind._core.temporal_reads._workflow_status import OPEN_RUNS_QUERY, describe_workflow, list_runs
 
 _MAX_CONCURRENT_READS = 10
@@ -63,7 +59,7 @@ class HistoryScan:
     interrupted: list[RunHistory] = field(default_factory=list[RunHistory], init=False)
     _unsaved: list[str] = field(default_factory=list[str], init=False)
 
-    async def run(self) -> list[SagaActivity]:
+    async def run(self) -> list[HistoryCall]:
         """Return the activities of the steps and sagas that were active after `since`, ordered by their end.
 
         Raises:
@@ -71,7 +67,7 @@ class HistoryScan:
             temporalio.service.RPCError: The server is unavailable.
         """
         runs = await self._list_runs()
-        found: list[SagaActivity] = []
+        found: list[HistoryCall] = []
 
         async def read_runs() -> None:
             """Take runs from `runs`, which all readers share, until none is left."""
@@ -106,7 +102,7 @@ class HistoryScan:
             }
         return [run for run_id, run in runs.items() if run_id not in self.scanned]
 
-    async def _scan_run(self, listed: WorkflowExecutionInfo) -> list[SagaActivity]:
+    async def _scan_run(self, listed: WorkflowExecutionInfo) -> list[HistoryCall]:
         """Return a run's recent activities. If it has none, remember that no later pass needs to read it."""
         try:
             run, activities = await self._read_with_retries(listed)
@@ -125,7 +121,7 @@ class HistoryScan:
 
     async def _read_with_retries(
         self, listed: WorkflowExecutionInfo
-    ) -> tuple[RunHistory | None, list[SagaActivity]]:
+    ) -> tuple[RunHistory | None, list[HistoryCall]]:
         failures = 0
         while True:
             try:
@@ -147,40 +143,37 @@ class HistoryScan:
 
 async def _read_activities(
     client: Client, listed: WorkflowExecutionInfo
-) -> tuple[RunHistory, list[SagaActivity]]:
-    """Return a run, and its activities that name a saga.
-
-    The history lacks the attempts of those that are pending, so they are added from the run's description.
-    """
-    run = await read_run(client, listed.execution.workflow_id, listed.execution.run_id, is_strict=True)
-    run.close_time = listed.close_time.ToDatetime(UTC) if listed.HasField("close_time") else None
-    for item in run.activities:
-        if item.name == RECORD_OVERLAPPING_CALL_ACTIVITY.name:  # it names only the workflow's root saga
-            item.params["saga"] = item.params.get("root")
-    activities = [item for item in run.activities if item.saga]
-    unclosed = {item.scheduled.activity_id: item for item in activities if item.closed_at is None}
-    if not unclosed:
-        return run, activities
-    description = await describe_workflow(client, run.workflow_id, run.run_id)
-    for pending in description.raw_description.pending_activities:
-        if activity := unclosed.get(pending.activity_id):
-            activity.is_waiting = pending.state == PendingActivityState.PENDING_ACTIVITY_STATE_SCHEDULED
-            # A waiting activity has not started its current attempt.
-            activity.attempts = pending.attempt - 1 if activity.is_waiting else pending.attempt
-            if activity.role is Role.UNDO:
-                details = pending.last_failure.application_failure_info.details
-                activity.result = await run.decode(details.payloads, activity)
-    return run, activities
+) -> tuple[RunHistory, list[HistoryCall]]:
+    """Return a run, and its activities that name a saga."""
+    execution = listed.execution
+    close_time = listed.close_time.ToDatetime(UTC) if listed.HasField("close_time") else None
+    run = await read_run(
+        client, execution.workflow_id, execution.run_id, is_strict=True, close_time=close_time
+    )
+    if any(item.closed_at is None for item in _list_saga_activities(run)):
+        description = await describe_workflow(client, run.workflow_id, run.run_id)
+        await run.add_pending_attempts(description.raw_description.pending_activities)
+    return run, _list_saga_activities(run)
 
 
-def _select_recent(activities: Sequence[SagaActivity], since: datetime) -> list[SagaActivity]:
+def _list_saga_activities(run: RunHistory) -> list[HistoryCall]:
+    return [item for item in map(_with_root_saga, run.calls) if item.saga]
+
+
+def _with_root_saga(activity: HistoryCall) -> HistoryCall:
+    """Give the record of an overlapping call, which may concern several sagas, to the workflow's root saga."""
+    record = activity.read_input(RECORD_OVERLAPPING_CALL_ACTIVITY)
+    return replace(activity, saga=record.root) if record else activity
+
+
+def _select_recent(activities: Sequence[HistoryCall], since: datetime) -> list[HistoryCall]:
     """Return all activities of each step that was active after `since`, since its timeline needs the older ones too.
 
     A saga's activities without a step form one such group. Sagas of another namespace are left out.
     """
     recent = {
-        (item.saga, item.params.get("step"))
+        (item.saga, item.step_name)
         for item in activities
         if item.last_active >= since and not get_foreign_namespace_id(item.saga)
     }
-    return [item for item in activities if (item.saga, item.params.get("step")) in recent]
+    return [item for item in activities if (item.saga, item.step_name) in recent]

@@ -41,13 +41,13 @@ from functools import partial
 
 from pydantic import JsonValue
 
-from rescind._core.approvals._payloads import REQUEST_APPROVAL_ACTIVITY
 from rescind._core.failover._ledger_calls import REPAIR_EPOCH
 from rescind._core.failover._lost_decisions import apply_request_changes, restore_approval
 from rescind._core.failover._step_timeline import (
     StepChanges,
     StepTimeline,
     Write,
+    dump_undo_reason,
     get_address,
     get_start,
     list_step_names,
@@ -63,9 +63,15 @@ from rescind._core.protocol._keys import make_effect_key
 from rescind._core.protocol._locks import WAIT_FOR_LOCKS_ACTIVITY
 from rescind._core.protocol._states import RecordState, SagaState
 from rescind._core.protocol._system_workflows import undo_id
-from rescind._core.recovery._keep import KEEP_EFFECTS_ACTIVITY, KeepSagaResult
-from rescind._core.recovery._payloads import CLAIM_SAGA_ACTIVITY, ClaimSagaResult
-from rescind._core.reports._history_steps import APPROVAL_ACTIVITIES, SagaActivity
+from rescind._core.recovery._keep import KEEP_EFFECTS_ACTIVITY
+from rescind._core.recovery._payloads import CLAIM_SAGA_ACTIVITY
+from rescind._core.temporal_reads._history_call import (
+    APPROVAL_ACTIVITIES,
+    APPROVAL_REQUESTS,
+    REPORT_ACTIVITIES,
+    HistoryCall,
+    summarize_report,
+)
 
 _SAGAS_PER_READ = 200
 
@@ -91,7 +97,7 @@ class LedgerRebuilder:
         self.unseen_workflows = set[str]()
 
     async def apply(
-        self, activities: Sequence[SagaActivity], check: Callable[[], Awaitable[None]] | None = None
+        self, activities: Sequence[HistoryCall], check: Callable[[], Awaitable[None]] | None = None
     ) -> None:
         """Restore the writes of activities that are in the order in which they ended.
 
@@ -116,7 +122,7 @@ class LedgerRebuilder:
                 self.handed_over[step.address.key] = step.handed_over
         self.open_steps |= self.handed_over
 
-    def _list_pivot_writes(self, activities: Sequence[SagaActivity]) -> list[Write]:
+    def _list_pivot_writes(self, activities: Sequence[HistoryCall]) -> list[Write]:
         """Return a write for each announcement of a pivot that has not failed.
 
         One that is still running may have been written and lost. An announcement without a call does no harm.
@@ -124,15 +130,15 @@ class LedgerRebuilder:
         return [
             (get_start(item), partial(self._restore_pivot, item))
             for item in activities
-            if item.name == _saga_activities.DECLARE_PIVOT_ACTIVITY.name and item.failure is None
+            if item.has_type(_saga_activities.DECLARE_PIVOT_ACTIVITY) and item.failure is None
         ]
 
-    def _list_saga_writes(self, activities: Sequence[SagaActivity]) -> list[Write]:
+    def _list_saga_writes(self, activities: Sequence[HistoryCall]) -> list[Write]:
         """Return a write for each successful activity that changes no step, except for superseded approval requests.
 
         The write does nothing unless `_restore_other_write` or `_restore_saga_state` has a case for the activity.
         """
-        requests = [item for item in activities if item.name == REQUEST_APPROVAL_ACTIVITY.name]
+        requests = [item for item in activities if item.has_type(*APPROVAL_REQUESTS)]
         latest = {self._address(item): item for item in requests}
         superseded = {id(item) for item in requests if latest[self._address(item)] is not item}
         return [
@@ -141,9 +147,9 @@ class LedgerRebuilder:
             if item.has_succeeded and item.role is None and id(item) not in superseded
         ]
 
-    async def _build_timelines(self, activities: Sequence[SagaActivity]) -> list[StepTimeline]:
+    async def _build_timelines(self, activities: Sequence[HistoryCall]) -> list[StepTimeline]:
         """Group the activities by step, and read each step's journal before any write changes it."""
-        by_step: dict[tuple[str, str], list[SagaActivity]] = defaultdict(list)
+        by_step: dict[tuple[str, str], list[HistoryCall]] = defaultdict(list)
         for item in activities:
             for name in list_step_names(item):
                 by_step[item.saga, name].append(item)
@@ -158,94 +164,111 @@ class LedgerRebuilder:
             timelines.append(StepTimeline(self._ledger, at, own, changes.get(at.key, []), self.restored))
         return timelines
 
-    async def _restore_pivot(self, activity: SagaActivity) -> None:
+    async def _restore_pivot(self, activity: HistoryCall) -> None:
         at = self._address(activity)
         if not activity.has_succeeded:
             await call_function(self._ledger, bool, "assume_pivot", at.saga, at.key)
         elif await self._ledger.restore_pivot(at):
             self.restored.add(activity.saga)
 
-    async def _restore_saga_write(self, activity: SagaActivity) -> None:
+    async def _restore_saga_write(self, activity: HistoryCall) -> None:
         if await self._restore_other_write(activity) or await self._restore_saga_state(activity):
             self.restored.add(activity.saga)
             if reason := _find_undo_reason(activity):
                 await self._ledger.restore_undo_reason(self._address(activity).saga, reason)
 
-    async def _restore_saga_state(self, activity: SagaActivity) -> bool:
+    async def _restore_saga_state(self, activity: HistoryCall) -> bool:
         """Restore a seal, a commit, an unwind, a report or a claim. Return True if the write was missing.
 
         A report is stored again only for a saga that has lost another write, and then counts as missing.
         """
-        ledger = self._ledger
         saga = self._address(activity).saga
-        params = activity.params
-        match activity.name:
-            case _saga_activities.SEAL_ACTIVITY_NAME:
-                return await ledger.restore_saga(
-                    saga, SagaState.COMMITTED if params.get("final") else SagaState.SEALED
-                )
-            case _saga_activities.BEGIN_UNWIND_ACTIVITY.name if not activity.result.get("pivot"):
-                return await ledger.restore_saga(saga, SagaState.UNWINDING)
-            case (
-                _saga_activities.STORE_REPORT_ACTIVITY.name
-                | _saga_activities.STORE_REPORT_LOCALLY_ACTIVITY.name
-            ) if activity.saga in self.restored and not params["report"].get("pivot"):
-                await ledger.report(saga, REPAIR_EPOCH, params["report"])
-                return True
-            case CLAIM_SAGA_ACTIVITY.name if activity.result["epoch"]:
-                # A claim for only some steps leaves the saga committed.
-                state = SagaState.UNWINDING if params["steps"] is None else SagaState.COMMITTED
-                part = [make_effect_key(activity.saga, step) for step in params["steps"] or ()]
-                return await ledger.restore_saga(
-                    saga,
-                    state,
-                    epoch=activity.result["epoch"],
-                    owner=undo_id(activity.saga),
-                    part=part,
-                    requester=ClaimSagaResult.model_validate(activity.result).requester,
-                )
-            case _:
+        if activity.has_type(_saga_activities.SEAL_ACTIVITY):
+            seal = activity.read_input(
+                _saga_activities.SEAL_ACTIVITY
+            )  # a local seal has none, and is never final
+            state = SagaState.COMMITTED if seal and seal.final else SagaState.SEALED
+            return await self._ledger.restore_saga(saga, state)
+        if activity.has_type(_saga_activities.BEGIN_UNWIND_ACTIVITY):
+            if activity.require_result(_saga_activities.BEGIN_UNWIND_ACTIVITY).pivot:
                 return False
+            return await self._ledger.restore_saga(saga, SagaState.UNWINDING)
+        if activity.has_type(*REPORT_ACTIVITIES) and activity.saga in self.restored:
+            report = activity.require_input(_saga_activities.STORE_REPORT_ACTIVITY).report
+            if summarize_report(report).pivot:
+                return False
+            await self._ledger.report(saga, REPAIR_EPOCH, report)
+            return True
+        if activity.has_type(CLAIM_SAGA_ACTIVITY):
+            return await self._restore_claim(activity)
+        return False
 
-    async def _restore_other_write(self, activity: SagaActivity) -> bool:
+    async def _restore_claim(self, activity: HistoryCall) -> bool:
+        claim = activity.require_result(CLAIM_SAGA_ACTIVITY)
+        if not claim.epoch:
+            return False
+        steps = activity.require_input(CLAIM_SAGA_ACTIVITY).steps
+        # A claim for only some steps leaves the saga committed.
+        state = SagaState.UNWINDING if steps is None else SagaState.COMMITTED
+        return await self._ledger.restore_saga(
+            self._address(activity).saga,
+            state,
+            epoch=claim.epoch,
+            owner=undo_id(activity.saga),
+            part=[make_effect_key(activity.saga, step) for step in steps or ()],
+            requester=claim.requester,
+        )
+
+    async def _restore_other_write(self, activity: HistoryCall) -> bool:
         """Restore a lock, an open run's approval, a `keep`, a requested undo or a workflow's call to a compensation.
 
         Return True if the write is known to have been missing. Only the cases that call `restore_facts` can tell that.
         """
         ledger = self._ledger
         address = self._address(activity)
-        params = activity.params
-        result = activity.result
-        match activity.name:
-            case WAIT_FOR_LOCKS_ACTIVITY.name if params["take"]:
-                await ledger.restore_locks(address, StepIsolation(tuple(params["resources"]), lock=True))
-            case name if name in APPROVAL_ACTIVITIES and activity.run.close_time is None:
-                await restore_approval(ledger, address, activity, seconds_since(activity.last_active))
-            case KEEP_EFFECTS_ACTIVITY.name:
-                author = KeepSagaResult.model_validate(result).author
-                await ledger.keep(address.saga, who=author, note=params["note"], epoch=REPAIR_EPOCH)
-            case _saga_activities.REQUEST_UNDO_ACTIVITY.name if result["is_requested"]:
-                keys = [make_effect_key(activity.saga, each["step"]) for each in result["outstanding"]]
-                return await restore_facts(ledger, address.saga, keys, {"undo_requested": True})
-            case _saga_activities.RECORD_OVERLAPPING_CALL_ACTIVITY.name:
-                facts: dict[str, JsonValue] = {
-                    "overlapping_call": params["call"]["name"],
-                    "overlapping_arguments": [None],  # without digests, the undo cannot rule the call out
-                }
-                return await restore_facts(ledger, address.saga, result.get("keys", []), facts)
-            case _:
-                pass
+        if activity.has_type(WAIT_FOR_LOCKS_ACTIVITY):
+            request = activity.require_input(WAIT_FOR_LOCKS_ACTIVITY)
+            if request.take:
+                holder = self._address(activity, request.requester)
+                await ledger.restore_locks(holder, StepIsolation(request.resources, lock=True))
+        elif activity.has_type(*APPROVAL_ACTIVITIES) and activity.run.close_time is None:
+            await restore_approval(ledger, address, activity, seconds_since(activity.last_active))
+        elif activity.has_type(KEEP_EFFECTS_ACTIVITY):
+            author = activity.require_result(KEEP_EFFECTS_ACTIVITY).author
+            note = activity.require_input(KEEP_EFFECTS_ACTIVITY).note
+            await ledger.keep(address.saga, who=author, note=note, epoch=REPAIR_EPOCH)
+        elif activity.has_type(_saga_activities.REQUEST_UNDO_ACTIVITY):
+            return await self._restore_undo_request(activity)
+        elif activity.has_type(_saga_activities.RECORD_OVERLAPPING_CALL_ACTIVITY):
+            return await self._restore_overlapping_call(activity)
         return False
 
+    async def _restore_undo_request(self, activity: HistoryCall) -> bool:
+        result = activity.require_result(_saga_activities.REQUEST_UNDO_ACTIVITY)
+        if not result.is_requested:
+            return False
+        keys = [make_effect_key(activity.saga, each.step) for each in result.outstanding]
+        return await restore_facts(self._ledger, self._address(activity).saga, keys, {"undo_requested": True})
 
-def _find_undo_reason(activity: SagaActivity) -> JsonValue:
+    async def _restore_overlapping_call(self, activity: HistoryCall) -> bool:
+        spec = _saga_activities.RECORD_OVERLAPPING_CALL_ACTIVITY
+        facts: dict[str, JsonValue] = {
+            "overlapping_call": activity.require_input(spec).call.name,
+            "overlapping_arguments": [None],  # without digests, the undo cannot rule the call out
+        }
+        keys = activity.require_result(spec).keys
+        return await restore_facts(self._ledger, self._address(activity).saga, keys, facts)
+
+
+def _find_undo_reason(activity: HistoryCall) -> JsonValue:
     """Return the reason that an activity has recorded for an unwind or a claim, in the form of the SQL functions."""
-    params = activity.params
-    if activity.name != CLAIM_SAGA_ACTIVITY.name:
-        return params.get("reason")
-    requester = ClaimSagaResult.model_validate(activity.result).requester
+    if not activity.has_type(CLAIM_SAGA_ACTIVITY):
+        unwind = activity.read_input(_saga_activities.BEGIN_UNWIND_ACTIVITY)
+        return dump_undo_reason(unwind.reason) if unwind else None
+    request = activity.require_input(CLAIM_SAGA_ACTIVITY)
+    requester = activity.require_result(CLAIM_SAGA_ACTIVITY).requester
     reason: dict[str, JsonValue] = {
         "kind": "requested" if requester else "abandoned",
-        "message": params["why"],
+        "message": request.why,
     }
-    return reason if params["steps"] is None else reason | {"is_partial": True}
+    return reason if request.steps is None else reason | {"is_partial": True}

@@ -15,7 +15,7 @@ from temporalio.client import Client
 from rescind._core.protocol._keys import SagaId
 from rescind._core.protocol._payloads import Notice, NoticeText
 from rescind._core.recovery._task_queues import has_quick_steps
-from rescind._core.reports._history_steps import RunHistory
+from rescind._core.temporal_reads._run_history import RunHistory
 from rescind._core.worker._start_recovery import send_notice
 
 _MAX_LISTED_WORKFLOWS = 20
@@ -35,12 +35,10 @@ async def report_unseen_calls(
         temporalio.service.RPCError: The server is unavailable. The call can be repeated.
     """
     named = set[str]()
-    for queue in {_get_task_queue(run) for run in interrupted}:
+    for queue in {run.task_queue for run in interrupted}:
         is_quick = await has_quick_steps(client, queue, recorded_queues)
         runs = [
-            run
-            for run in interrupted
-            if _get_task_queue(run) == queue and (is_quick or _shows_quick_step(run))
+            run for run in interrupted if run.task_queue == queue and (is_quick or _shows_quick_step(run))
         ]
         if runs:
             await send_notice(client, _build_notice(queue, sorted(runs, key=lambda run: run.run_id)))
@@ -48,12 +46,8 @@ async def report_unseen_calls(
     return named
 
 
-def _get_task_queue(run: RunHistory) -> str:
-    return run.first_event.workflow_execution_started_event_attributes.task_queue.name
-
-
 def _shows_quick_step(run: RunHistory) -> bool:
-    return any(activity.role and activity.context.is_local for activity in run.activities)
+    return any(call.role and call.is_local for call in run.calls)
 
 
 def _build_notice(task_queue: str, runs: Sequence[RunHistory]) -> Notice:

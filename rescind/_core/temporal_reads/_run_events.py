@@ -255,6 +255,13 @@ def is_unkeyed_seal(scheduled: ActivityTaskScheduledEventAttributes) -> bool:
     return scheduled.activity_type.name == SEAL_ACTIVITY_NAME and "~" not in scheduled.activity_id
 
 
+def root_failure_message(failure: Failure) -> str:
+    """Return the message of the root cause, which is usually the provider's."""
+    while failure.HasField("cause"):
+        failure = failure.cause
+    return failure.message
+
+
 def make_activity_context(
     namespace: str,
     workflow_id: str,

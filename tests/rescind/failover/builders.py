@@ -11,13 +11,13 @@ from typing import Any
 
 from temporalio.api.failure.v1 import Failure
 from temporalio.api.history.v1 import ActivityTaskScheduledEventAttributes, HistoryEvent
-from temporalio.converter import DataConverter
 
 from rescind._core import ledger as ledger_package
 from rescind._core.failover._ledger_rebuild import LedgerRebuilder
 from rescind._core.ledger._values import JsonDocument
-from rescind._core.reports._history_steps import Role, RunHistory, SagaActivity
-from rescind._core.temporal_reads._run_events import make_activity_context
+from rescind._core.temporal_reads._call_decoder import identify_call
+from rescind._core.temporal_reads._history_call import HistoryCall
+from rescind._core.temporal_reads._run_events import ActivityEvents, RunEvents, make_activity_context
 from rescind.ledger import Ledger
 
 SAGA, SAGA_ID, KEY = "order/first-run", "ns/order/first-run", "order/first-run/charge#1"
@@ -29,17 +29,18 @@ HOUR = 3600
 START = datetime.now(UTC) - timedelta(days=1)
 
 
-def make_run(run_id: str = "this-run", *, is_open: bool = False) -> RunHistory:
-    run = RunHistory(DataConverter.default, "default", "order", run_id)
-    run.workflow_type = "Order"
-    run.close_time = None if is_open else START + timedelta(hours=1)
-    return run
+def make_run(run_id: str = "this-run", *, is_open: bool = False) -> RunEvents:
+    close_time = None if is_open else START + timedelta(hours=1)
+    return RunEvents("default", "order", run_id, workflow_type="Order", close_time=close_time)
 
 
-def activity(
-    name: str, role: Role | None, result: Any, activity_id: str = "1", **params: Any
-) -> SagaActivity:
-    """Return a completed activity of a closed run."""
+def activity(name: str, result: Any, activity_id: str = "1", **params: Any) -> HistoryCall:
+    """Return a completed activity of the step in a closed run."""
+    return saga_activity(name, result, activity_id, **STEP | params)
+
+
+def saga_activity(name: str, result: Any, activity_id: str = "1", **params: Any) -> HistoryCall:
+    """Like `activity`, with exactly this input."""
     scheduled = ActivityTaskScheduledEventAttributes(
         activity_id=activity_id,
         activity_type={"name": name},
@@ -48,37 +49,30 @@ def activity(
         header={"fields": {"trace": {}, "tenant": {}}},
     )
     context = make_activity_context("default", "order", "Order", scheduled)
-    return SagaActivity(
-        STEP | params,
-        role,
-        result,
-        run=make_run(),
-        event=HistoryEvent(),
-        scheduled=scheduled,
-        context=context,
-        ending="completed",
+    events = ActivityEvents(
+        run=make_run(), event=HistoryEvent(), scheduled=scheduled, context=context, ending="completed"
     )
+    return identify_call(events, params, result)
 
 
-def call(state: str = "applied", **fields: Any) -> SagaActivity:
+def call(state: str = "applied", **fields: Any) -> HistoryCall:
     result = {"state": state, "result": "ch_1" if state == "applied" else None, "changed": True, "why": None}
-    return activity("charge", Role.FORWARD, result | fields, "charge#1", request=REQUEST)
+    return activity("charge", result | fields, "charge#1", request=REQUEST)
 
 
-def settle(state: str, **fields: Any) -> SagaActivity:
-    return activity("rescind.settle", Role.SETTLE, call(state, **fields).result, "charge#1/settle")
+def settle(state: str, **fields: Any) -> HistoryCall:
+    return activity("rescind.settle", call(state, **fields).output_json, "charge#1/settle")
 
 
-def undo(grade: str = "exact", detail: str | None = None, **params: Any) -> SagaActivity:
-    return activity("refund", Role.UNDO, {"grade": grade, "detail": detail}, "charge#1/undo", **params)
+def undo(grade: str = "exact", detail: str | None = None, **params: Any) -> HistoryCall:
+    return activity("refund", {"grade": grade, "detail": detail}, "charge#1/undo", **params)
 
 
-def decision(verb: str, state: str, seconds: int | None = None, **fields: Any) -> SagaActivity:
+def decision(verb: str, state: str, seconds: int | None = None, **fields: Any) -> HistoryCall:
     """Return an operator's decision that left the step in `state`. Its ID in the journal is `this-run/VERB`."""
     word = {"step": "charge#1", "who": "anna", "note": "checked", "result": "typed"}
     return activity(
         "rescind.take_word",
-        Role.RECORD,
         {"state": state} | fields,
         verb,
         verb=verb,
@@ -87,40 +81,40 @@ def decision(verb: str, state: str, seconds: int | None = None, **fields: Any) -
     )
 
 
-def claim(**fields: Any) -> SagaActivity:
+def claim(**fields: Any) -> HistoryCall:
     result = {"epoch": 1, "records": [], "take_back": ["charge#1"]} | fields
     params = {"saga": SAGA, "who": "ben", "why": "returned", "steps": None}
-    return replace(activity("rescind.take_over", None, result), params=params)
+    return saga_activity("rescind.take_over", result, **params)
 
 
-def with_input(item: SagaActivity, **params: Any) -> SagaActivity:
-    return replace(item, params=item.params | params)
+def with_input(item: HistoryCall, **params: Any) -> HistoryCall:
+    return identify_call(item, item.input_json | params, item.output_json)
 
 
-def failed(item: SagaActivity, state: str | None, error_type: str = "", **details: Any) -> SagaActivity:
+def failed(item: HistoryCall, state: str | None, error_type: str = "", **details: Any) -> HistoryCall:
     """Let an activity raise an error that reports `state`."""
     failure = Failure(
         message="failed", cause={"message": "declined"}, application_failure_info={"type": error_type}
     )
-    return replace(item, ending="failed", failure=failure, result={"state": state} | details)
+    return replace(item, ending="failed", failure=failure, output_json={"state": state} | details)
 
 
-def timed_out(item: SagaActivity) -> SagaActivity:
-    return replace(item, ending="timed_out", failure=Failure(timeout_failure_info={}), result=None)
+def timed_out(item: HistoryCall) -> HistoryCall:
+    return replace(item, ending="timed_out", failure=Failure(timeout_failure_info={}), output_json=None)
 
 
-def unfinished(item: SagaActivity, attempts: int = 1) -> SagaActivity:
-    return replace(item, ending=None, result=None, attempts=attempts)
+def unfinished(item: HistoryCall, attempts: int = 1) -> HistoryCall:
+    return replace(item, ending=None, output_json=None, attempts=attempts)
 
 
-def during(item: SagaActivity, start: float, end: float) -> SagaActivity:
+def during(item: HistoryCall, start: float, end: float) -> HistoryCall:
     """Schedule and end an activity so many seconds after `START`. The start is also its event ID."""
     event = HistoryEvent(event_id=int(start))
     event.event_time.FromDatetime(START + timedelta(seconds=start))
     return replace(item, event=event, closed_at=START + timedelta(seconds=end) if item.ending else None)
 
 
-def ended_ago(item: SagaActivity, hours: float) -> SagaActivity:
+def ended_ago(item: HistoryCall, hours: float) -> HistoryCall:
     return replace(during(item, 1, 1), closed_at=datetime.now(UTC) - timedelta(hours=hours))
 
 
@@ -200,17 +194,21 @@ def _name_write(write: SimpleNamespace) -> str | None:
     return _WORDS.get(write.function)
 
 
-async def repair(history: list[SagaActivity], journal: str = "", **answers: Any) -> Repair:
+async def repair(history: list[HistoryCall], journal: str = "", **answers: Any) -> Repair:
     """Repair a ledger that by default lacks and accepts every write. Activities without a time follow one another.
 
     `journal` lists the step's surviving entries, each as `STATE`, `DECISION_ID:STATE` or `DECISION_ID:`.
     """
     history = [item if item.event.event_id else during(item, n, n + 0.5) for n, item in enumerate(history, 1)]
     entries = [[part or None for part in entry.rpartition(":")[::2]] for entry in journal.split()]
-    lost = [item for item in history if "verb" in item.params and f"/{item.params['verb']}:" not in journal]
+    lost = [
+        item
+        for item in history
+        if "verb" in item.input_json and f"/{item.input_json['verb']}:" not in journal
+    ]
     defaults = {
         "list_step_changes": {"changes": {KEY: entries}},
-        "resolve": [accepted(item.result["state"]) for item in lost if item.has_succeeded],
+        "resolve": [accepted(item.output_json["state"]) for item in lost if item.has_succeeded],
         "hand_over": {"state": None},
         "stored_digests": {"approval": None},
         "restore_saga": UNCHANGED,

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from rescind._core.reports._history_steps import SagaActivity
+from rescind._core.temporal_reads._history_call import HistoryCall
 from tests.rescind.failover.builders import (
     HOUR,
     KEY,
@@ -34,17 +34,17 @@ from tests.support.cases import table
 ASKED = STEP | {"request": "old", "people": 2, "seconds": 5 * HOUR}
 
 
-def request(state: str = "waiting", digest: str = "old", **params: object) -> SagaActivity:
+def request(state: str = "waiting", digest: str = "old", **params: object) -> HistoryCall:
     name = "rescind.ask_after_failure" if params.get("has_failed") else "rescind.ask_for_approval"
     result = {"state": state, "refused": None, "digest": digest}
-    return activity(name, None, result, **ASKED | {"request": digest} | params)
+    return activity(name, result, **ASKED | {"request": digest} | params)
 
 
-def poll(state: str, **params: object) -> SagaActivity:
-    return activity("rescind.look_at_approval", None, {"state": state, "refused": None}, **ASKED | params)
+def poll(state: str, **params: object) -> HistoryCall:
+    return activity("rescind.look_at_approval", {"state": state, "refused": None}, **ASKED | params)
 
 
-def vote(state: str, who: str = "anna", **fields: object) -> SagaActivity:
+def vote(state: str, who: str = "anna", **fields: object) -> HistoryCall:
     """Return a vote that has left the request in `state`."""
     verdict, result = (
         "reject" if state == "rejected" else "approve",
@@ -52,7 +52,6 @@ def vote(state: str, who: str = "anna", **fields: object) -> SagaActivity:
     )
     return activity(
         "rescind.take_approval",
-        None,
         result,
         digest="old",
         verdict=verdict,
@@ -62,15 +61,13 @@ def vote(state: str, who: str = "anna", **fields: object) -> SagaActivity:
     )
 
 
-def vote_after_deploy(
-    who: str, digest: str = "new", state: str = "waiting", **fields: object
-) -> SagaActivity:
+def vote_after_deploy(who: str, digest: str = "new", state: str = "waiting", **fields: object) -> HistoryCall:
     """Return a vote on changed code. Each request is named after its digest."""
     item = vote(state, who, digest=digest, has_changed=True, **fields)
     return with_input(item, current=ASKED | {"request": digest, "has_changed": True})
 
 
-def while_open(*history: SagaActivity) -> list[SagaActivity]:
+def while_open(*history: HistoryCall) -> list[HistoryCall]:
     return [replace(item, run=make_run(is_open=True)) for item in history]
 
 

@@ -13,7 +13,6 @@ from rescind._core.protocol._saga_activities import (
     UNDONE_AFTER_COMMIT,
 )
 from rescind._core.protocol._states import RecordState
-from rescind._core.reports._history_steps import Role
 from tests.rescind.failover.builders import (
     CHANGED,
     HOUR,
@@ -33,6 +32,7 @@ from tests.rescind.failover.builders import (
     ended_ago,
     failed,
     repair,
+    saga_activity,
     settle,
     timed_out,
     undo,
@@ -43,14 +43,22 @@ from tests.support.cases import table
 
 STUCK = failed(undo(), "stuck", "Stuck", facts={})
 INTERRUPTED = timed_out(undo())
-RETRYING = replace(unfinished(undo()), result={"state": "undoing", "facts": {}})
-GIVEN_UP = activity("rescind.give_up", Role.MARK_STUCK, None)
-OWN_UNDO = activity("rescind.record_explicit_undo", Role.RECORD, {"state": "undone"})
+RETRYING = replace(unfinished(undo()), output_json={"state": "undoing", "facts": {}})
+GIVEN_UP = activity("rescind.give_up", None)
+OWN_UNDO = saga_activity("rescind.record_explicit_undo", {"state": "undone"}, saga=SAGA, epoch=0, step=STEP)
 WAIVE, RESOLVE = decision("waive", "resolved"), decision("resolve", "resolved")
 RETRY, REOPEN = decision("retry", "undoing"), decision("reopen", "stuck")
 HOLD, RELEASE = decision("hold", "stuck", 5 * HOUR), decision("hold", "stuck", 0)
 ABSENT, CONFIRM = decision("absent", "absent"), decision("confirm", "applied")
 REFUSED = {"answer": "refused", "why": "not_fitting", "state": "undone"}
+OUTSTANDING = STEP | {"state": "applied", "changed": True, "reversal": None}
+OVERLAPPING_CALL = saga_activity(
+    RECORD_OVERLAPPING_CALL_ACTIVITY.name,
+    {"repeated": [], "restoration": {"grade": "unverified"}, "keys": [KEY]},
+    root=SAGA,
+    tools=["bank.charge"],
+    call={"name": "refund", "service": None, "target": "orders", "arguments": []},
+)
 REASON = {"kind": "failed", "message": "sold out"}
 
 
@@ -222,7 +230,7 @@ async def test_facts_of_a_failed_undo_are_restored_and_encrypted_as_declared(ans
         ),
         "a lookup is no decision": ([decision("look_up", "undone")], "stuck", ""),
         "a decision was rejected": ([failed(WAIVE, None)], "stuck", ""),
-        "an own undo was not accepted": ([replace(OWN_UNDO, result={"state": "stuck"})], "applied", ""),
+        "an own undo was not accepted": ([replace(OWN_UNDO, output_json={"state": "stuck"})], "applied", ""),
         "a retry's undo ends before the decision does": (
             [during(undo(), 2, 3), during(RETRY, 1, 4)],
             "stuck",
@@ -417,11 +425,16 @@ async def test_reopening_names_the_requester_of_the_undo(requester, who, answer,
     "item, facts",
     {
         "a request for an undo": (
-            activity(REQUEST_UNDO_ACTIVITY.name, None, {"is_requested": True, "outstanding": [STEP]}),
+            saga_activity(
+                REQUEST_UNDO_ACTIVITY.name,
+                {"is_requested": True, "outstanding": [OUTSTANDING]},
+                saga=SAGA,
+                step="charge#1",
+            ),
             {"undo_requested": True},
         ),
         "an overlapping call": (
-            activity(RECORD_OVERLAPPING_CALL_ACTIVITY.name, None, {"keys": [KEY]}, call={"name": "refund"}),
+            replace(OVERLAPPING_CALL, saga=SAGA),
             {"overlapping_call": "refund", "overlapping_arguments": [None]},
         ),
     },

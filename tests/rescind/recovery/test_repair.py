@@ -18,7 +18,7 @@ from rescind._core.failover._watcher import repair_ledger
 from rescind._core.protocol._locks import BLOCKED_FAILURE_TYPE
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind._core.recovery._keep import KeepSagaInput, KeepSagaWorkflow
-from rescind._core.reports._history_steps import Role
+from rescind._core.temporal_reads._history_call import Role
 from rescind._core.temporal_reads._namespace import fetch_namespace_id
 from rescind._core.temporal_reads._workflow_status import list_runs
 from rescind._core.worker._ledger import WorkerLedger
@@ -209,9 +209,9 @@ async def test_second_repair_adds_nothing_to_an_interrupted_undo_that_later_got_
         next(item for item in found if item.saga == saga and item.role is role)
         for role in (Role.FORWARD, Role.UNDO)
     )
-    interrupted = replace(undo, ending="canceled", result=None)
+    interrupted = replace(undo, ending="canceled", output_json=None)
     stuck = replace(
-        undo, ending="failed", failure=Failure(message="down"), result={"state": "stuck", "facts": {}}
+        undo, ending="failed", failure=Failure(message="down"), output_json={"state": "stuck", "facts": {}}
     )
     admin_dsn, dsn = install_ledger(stack_environment)
     async with Ledger(dsn, connections=1) as ledger:
@@ -230,7 +230,7 @@ async def test_step_whose_decision_does_not_fit_goes_to_an_operator(bank, orders
     """The waiver is in no history, so the reopening finds nothing to reopen. A second repair changes nothing."""
     saga, namespace_id = get_saga(orders["reopened"]), await fetch_namespace_id(bank.client)
     found = await HistoryScan(bank.client, datetime.now(UTC) - timedelta(hours=1)).run()
-    history = [item for item in found if item.saga == saga and item.params.get("verb") != Action.WAIVE]
+    history = [item for item in found if item.saga == saga and item.input_json.get("verb") != Action.WAIVE]
     async with Ledger(install_ledger(stack_environment)[1], connections=1) as ledger:
         await ledger.force_repair(namespace_id, timedelta(hours=1), "anna")
         for expected in ({f"{saga}/wire#1": "stuck"}, {}):
@@ -246,7 +246,7 @@ async def test_step_whose_decision_does_not_fit_goes_to_an_operator(bank, orders
     [
         ({"attempts": 0}, [("intended", [1])]),
         ({"attempts": 1}, [("intended", [1])]),
-        ({"ending": "failed", "failure": Failure(), "result": {"state": "absent"}}, []),
+        ({"ending": "failed", "failure": Failure(), "output_json": {"state": "absent"}}, []),
         (
             {"ending": "failed", "failure": Failure(application_failure_info={"type": BLOCKED_FAILURE_TYPE})},
             [],
@@ -280,7 +280,7 @@ async def test_repair_of_an_encrypted_ledger_keeps_a_request_and_its_vote_with_a
     saga, namespace_id = get_saga(orders["approved"]), await fetch_namespace_id(bank.client)
     found = await HistoryScan(bank.client, datetime.now(UTC) - timedelta(hours=1)).run()
     request, vote = (item for item in found if item.saga == saga and item.name.endswith("_approval"))
-    request.run.close_time, request.params["people"] = None, 2
+    request.run.close_time, request.input_json["people"] = None, 2
     (admin_dsn, dsn), rows = install_ledger(stack_environment), []
     for kind, activities in ((WorkerLedger, [request]), (client, [request, vote]), (client, [request, vote])):
         async with kind(dsn, connections=1, keys=make_keys("one")) as ledger:
@@ -288,5 +288,5 @@ async def test_repair_of_an_encrypted_ledger_keeps_a_request_and_its_vote_with_a
         with psycopg.connect(admin_dsn) as connection:
             rows += connection.execute("select digest, jsonb_array_length(given) from rescind.gate")
     keyed = rows[0][0]
-    assert keyed != request.result["digest"]
+    assert keyed != request.output_json["digest"]
     assert rows == [(keyed, 0), (keyed, 1), (keyed, 1)]

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 import psycopg
 
-from rescind._core.reports._history_steps import Role, SagaActivity
+from rescind._core.temporal_reads._history_call import HistoryCall, Role
 from tests.support.exemptions import Exemption
 from tests.system.model.cuts.books import Books, compare_entries
 from tests.system.model.cuts.moments import get_key
@@ -147,7 +147,7 @@ class Comparison:
 
     true: View
     found: View
-    activities: Sequence[SagaActivity]
+    activities: Sequence[HistoryCall]
     lost: Sequence[Entry]
     handed_over: Collection[str]
 
@@ -197,7 +197,7 @@ class Comparison:
     def _judge_saga(self, saga: str, true: SagaState, found: SagaState) -> str | None:
         """The next sweep again commits a sealed saga, rolls back an open one, and closes one with nothing to undo."""
         own = [each for each in self.activities if each.has_succeeded and saga.partition("/")[2] == each.saga]
-        is_final = any(each.name == "rescind.seal" and each.params.get("final") for each in own)
+        is_final = any(each.name == "rescind.seal" and each.input_json.get("final") for each in own)
         has_new_owner = any(each.name in ("rescind.take_over", "rescind.keep_effects") for each in own)
         is_sealed, stays_sealed = (each.status in ("sealed", "committed") for each in (true, found))
         has_effects = any(
@@ -218,7 +218,7 @@ class Comparison:
         }
         return next((harm for harm, is_done in harms.items() if is_done and has_effects), None)
 
-    def _list_calls(self, key: str) -> list[SagaActivity]:
+    def _list_calls(self, key: str) -> list[HistoryCall]:
         """A quick step that failed has not recorded its saga, so it is recognized by its activity ID."""
         return [
             each
@@ -233,7 +233,7 @@ class Comparison:
         calls = [
             each
             for each in self._list_calls(key)
-            if not (each.failure and each.result) or each.reported_state
+            if not (each.failure and each.output_json) or each.reported_state
         ]
         last = max(calls, key=lambda each: each.scheduled_at or each.last_active, default=None)
         return last.role if last and last.ending in (None, "timed_out", "canceled") else None
@@ -272,6 +272,6 @@ class Comparison:
         return None
 
 
-def _has_id_of(activity: SagaActivity, key: str) -> bool:
+def _has_id_of(activity: HistoryCall, key: str) -> bool:
     step = activity.id_parts["step"] if activity.id_parts else ""
     return key.startswith(f"{activity.run.workflow_id}/") and key.endswith((f"/{step}", f"~{step}"))

@@ -16,7 +16,8 @@ from temporalio.converter import DataConverter, WorkflowSerializationContext
 
 from rescind._core.failover import _history_scan
 from rescind._core.protocol._keys import make_effect_key
-from rescind._core.reports._history_steps import Role, RunHistory, SagaActivity
+from rescind._core.temporal_reads._history_call import HistoryCall, Role
+from rescind._core.temporal_reads._run_history import RunHistory
 from rescind.encryption import EncryptionConfig
 from tests.system.model.cuts.recording import Copy, Entry, Recording, Run
 from tests.system.model.scenarios import get_scenario_name
@@ -60,9 +61,9 @@ def _list_gaps(copies: Sequence[Copy]) -> list[int]:
     return [n for n, (a, b) in enumerate(pairwise(copies), 1) if reach[n - 1] == n and a.at < b.at]
 
 
-def get_key(activity: SagaActivity) -> str:
+def get_key(activity: HistoryCall) -> str:
     """Return the key of the activity's step."""
-    return make_effect_key(activity.saga, activity.params.get("step") or "")
+    return make_effect_key(activity.saga, activity.step_name)
 
 
 def _get_time(event: HistoryEvent) -> datetime:
@@ -89,14 +90,14 @@ class Timeline:
             if _get_scenario(entry.saga) == name
         ]
         self._runs: list[tuple[Run, Sequence[HistoryEvent]]] = []
-        self._activities: list[SagaActivity] = []
+        self._activities: list[HistoryCall] = []
 
     def list_entries(self, state: Iterable[Copy]) -> list[Entry]:
         """Return the journal that belongs to these copies."""
         lengths = defaultdict[str, int](int, {copy.saga: copy.n for copy in state})
         return [entry for entry in self.journal if entry.n <= lengths[entry.saga]]
 
-    def add_run(self, run: Run, events: Sequence[HistoryEvent], activities: Sequence[SagaActivity]) -> None:
+    def add_run(self, run: Run, events: Sequence[HistoryEvent], activities: Sequence[HistoryCall]) -> None:
         """Add a run that has an activity of this scenario's sagas."""
         self._runs.append((run, events))
         self._activities += activities
@@ -120,16 +121,16 @@ class Timeline:
                     return True
         return False
 
-    def has_uncounted_attempts(self, item: SagaActivity) -> bool:
+    def has_uncounted_attempts(self, item: HistoryCall) -> bool:
         """An activity that ends while it waits has no start in its history, whether or not it had earlier attempts."""
         starts = (each.activity_task_started_event_attributes for each in self._get_events(item))
         is_interrupted = bool(item.scheduled_at) and item.ending in ("canceled", "timed_out")
         return is_interrupted and all(each.scheduled_event_id != item.event.event_id for each in starts)
 
-    def _get_events(self, item: SagaActivity) -> Sequence[HistoryEvent]:
+    def _get_events(self, item: HistoryCall) -> Sequence[HistoryEvent]:
         return next(events for run, events in self._runs if run.run_id == item.run.run_id)
 
-    def _find_start(self, item: SagaActivity) -> datetime:
+    def _find_start(self, item: HistoryCall) -> datetime:
         """A local activity ran in the workflow task before its marker."""
         earlier = self._get_events(item)[: item.event.event_id]
         tasks = (
@@ -137,16 +138,16 @@ class Timeline:
         )
         return item.scheduled_at or _get_time(next(tasks))
 
-    def _find_end(self, item: SagaActivity) -> datetime:
+    def _find_end(self, item: HistoryCall) -> datetime:
         """An ending that arrives during a workflow task keeps its time, but enters the history after that task."""
         if not item.closed_at:
             return item.run.close_time or datetime.now(UTC)
         times = map(_get_time, self._get_events(item))
         return max([item.closed_at, *takewhile(lambda time: time != item.closed_at, times)])
 
-    async def scan(self, at: datetime) -> tuple[list[SagaActivity], list[SagaActivity]]:
+    async def scan(self, at: datetime) -> tuple[list[HistoryCall], list[HistoryCall]]:
         """Return the activities that a scan would have found at that time, and all that the histories then had."""
-        scanned, everything = list[SagaActivity](), list[SagaActivity]()
+        scanned, everything = list[HistoryCall](), list[HistoryCall]()
         for run, events in self._runs:
             visible = list(takewhile(lambda event: _get_time(event) <= at, events))
             resets = (
@@ -154,16 +155,14 @@ class Timeline:
             )
             if visible and run.run_id not in resets:  # a reset copies older events into its new run
                 history = await _read_run(self._recording, run, visible)
-                pending = [
-                    self._describe_pending(item, at) for item in history.activities if not item.closed_at
-                ]
+                pending = [self._describe_pending(item, at) for item in history.calls if not item.closed_at]
                 scanned += await _scan_run(history, pending)
-                everything += history.activities
+                everything += history.calls
         return sorted(scanned, key=lambda item: item.last_active), sorted(
             everything, key=lambda item: item.last_active
         )
 
-    def _describe_pending(self, item: SagaActivity, at: datetime) -> PendingActivityInfo:
+    def _describe_pending(self, item: HistoryCall, at: datetime) -> PendingActivityInfo:
         """The complete history has only the failure that preceded the last attempt."""
         attempt = self._count_attempts(item, at) if item.role in (Role.FORWARD, Role.UNDO) else 1
         starts = (each.activity_task_started_event_attributes for each in self._get_events(item))
@@ -181,7 +180,7 @@ class Timeline:
             last_failure=last.last_failure if last else None,
         )
 
-    def _count_attempts(self, item: SagaActivity, at: datetime) -> int:
+    def _count_attempts(self, item: HistoryCall, at: datetime) -> int:
         """Return how often a pending activity had started, as far as the journal shows."""
         start, key = self._find_start(item), get_key(item)
         entries = [each for each in self.journal if each.body.get("key") == key and start <= each.at <= at]
@@ -217,7 +216,7 @@ async def _read_run(recording: Recording, run: Run, events: Sequence[HistoryEven
     return await history.read(iterate())
 
 
-async def _scan_run(history: RunHistory, pending: Sequence[PendingActivityInfo]) -> list[SagaActivity]:
+async def _scan_run(history: RunHistory, pending: Sequence[PendingActivityInfo]) -> list[HistoryCall]:
     """Run the scan's own code on these answers from Temporal."""
     listed = WorkflowExecutionInfo(close_time=history.close_time)
     description = SimpleNamespace(raw_description=SimpleNamespace(pending_activities=pending))
@@ -238,7 +237,7 @@ async def read_timelines(recording: Recording) -> list[Timeline]:
     timelines = {name: Timeline(recording, name) for name in names}
     for run in recording.runs:
         events = History.FromString(run.history).events
-        activities = (await _read_run(recording, run, events)).activities
+        activities = (await _read_run(recording, run, events)).calls
         for name in {get_scenario_name(item.saga) for item in activities} & timelines.keys():
             timelines[name].add_run(run, events, activities)
     return list(timelines.values())

@@ -21,7 +21,7 @@ from rescind._core.failover._history_scan import HistoryScan
 from rescind._core.failover._ledger_calls import ActivityAttempt
 from rescind._core.failover._ledger_rebuild import LedgerRebuilder
 from rescind._core.failover._watcher import complete_effects
-from rescind._core.reports._history_steps import Role, SagaActivity
+from rescind._core.temporal_reads._history_call import HistoryCall, Role
 from rescind._core.worker._ledger import WorkerLedger
 from rescind._core.worker._remote_steps import build_remote_tools
 from rescind.recovery import reconcile_restored_ledger
@@ -216,7 +216,7 @@ class _Oracle:
         rows["journal"] = [entry.row for entry in cut.timeline.list_entries(state)]
         self.database.execute("select public.load(%s)", [Jsonb(rows)])
 
-    async def _repair(self, activities: list[SagaActivity], mode: Mode, handed_over: set[str]) -> None:
+    async def _repair(self, activities: list[HistoryCall], mode: Mode, handed_over: set[str]) -> None:
         apply = LedgerRebuilder.apply
 
         async def apply_and_note(rebuilder: LedgerRebuilder, *arguments: Any, **options: Any) -> None:
@@ -240,7 +240,7 @@ class _Oracle:
     def _count(
         self,
         cut: Cut,
-        activities: Sequence[SagaActivity],
+        activities: Sequence[HistoryCall],
         true: View,
         findings: Sequence[Finding],
         handed_over: set[str],
@@ -267,7 +267,7 @@ class _Oracle:
             if harm not in self.verdict.examples or size < self.verdict.examples[harm][0]:
                 self.verdict.examples[harm] = size, "\n".join(self._describe(cut, finding, activities))
 
-    def _describe(self, cut: Cut, finding: Finding, activities: Sequence[SagaActivity]) -> Iterator[str]:
+    def _describe(self, cut: Cut, finding: Finding, activities: Sequence[HistoryCall]) -> Iterator[str]:
         timeline, moment, position, mode = cut
         yield f"== {finding.harm}, in {finding.subject!r}"
         yield f"{timeline.name}, {mode}: {position} of {len(moment.copies)} copies are left at {moment.at:%X.%f}"
@@ -285,12 +285,13 @@ class _Oracle:
             failure = item.failure.message if item.failure else ""
             yield (
                 f"  {start} to {end} {item.saga[-6:]} {item.name} {item.scheduled.activity_id} "
-                f"{item.params.get('verb', '')} x{item.attempts} {item.ending} {failure:.60} {item.result!s:.160}"
+                f"{item.input_json.get('verb', '')} x{item.attempts} {item.ending} {failure:.60} "
+                f"{item.output_json!s:.160}"
             )
 
 
 def _list_refused_attempts(
-    namespace_id: str, activities: Sequence[SagaActivity], moment: Moment
+    namespace_id: str, activities: Sequence[HistoryCall], moment: Moment
 ) -> list[ActivityAttempt]:
     """Return the attempts that the ledger has refused, and that a worker still remembers. No journal has them."""
     oldest = moment.at - timedelta(seconds=TIMINGS.attempt_memory_seconds)
@@ -302,7 +303,7 @@ def _list_refused_attempts(
     ]
 
 
-def _find_assumed_calls(timeline: Timeline, activities: Sequence[SagaActivity], found: View) -> set[str]:
+def _find_assumed_calls(timeline: Timeline, activities: Sequence[HistoryCall], found: View) -> set[str]:
     """Return the steps that have one unproven attempt, which their history can neither show nor rule out."""
     calls = [item for item in activities if item.role is Role.FORWARD]
     uncounted = set(map(get_key, calls))
