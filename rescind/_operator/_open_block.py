@@ -9,9 +9,9 @@ from rescind._core.encryption._keys import EncryptionError
 from rescind._core.protocol._checkpoint import KEYED_SAGAS_HEADER, KeyedSagasHeader
 from rescind._core.protocol._keys import SagaId, escape_saga_key, parse_saga_id
 from rescind._core.protocol._report import Outcome, SagaReport
-from rescind._core.reports._history_steps import RunHistory, read_run
 from rescind._core.reports._saga_report import get_saga_report
 from rescind._core.temporal_reads._namespace import fetch_namespace_id
+from rescind._core.temporal_reads._run_history import RunHistory, read_run
 from rescind._core.temporal_reads._workflow_status import (
     describe_owner_workflow,
     describe_workflow_or_none,
@@ -102,7 +102,7 @@ async def _find_in_history(server: Server, run: WorkflowExecutionDescription, ke
     except EncryptionError:
         return None
     keys = (escape_saga_key(key), key)  # saga IDs show the key escaped
-    activities = [each for each in history.activities if parse_saga_id(each.saga).key in keys]
+    activities = [each for each in history.calls if parse_saga_id(each.saga).key in keys]
     if not activities:
         return _find_inherited_saga(history, keys)
     return next((parse_saga_id(each.saga) for each in activities if each.ending is None), None)

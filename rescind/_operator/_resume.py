@@ -28,11 +28,12 @@ from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._results import OpenGate
 from rescind._core.protocol._formatting import format_command, format_step_summary
 from rescind._core.protocol._keys import compute_request_checksum, parse_saga_id
+from rescind._core.protocol._payloads import ForwardInput
 from rescind._core.protocol._report import SagaReport, StepReport
 from rescind._core.protocol._system_workflows import choose_operations_queue
-from rescind._core.reports._history_steps import Role, read_run
 from rescind._core.resume._workflow import ResumeSagaInput, ResumeSagaWorkflow
 from rescind._core.saga._registry import REQUEST_CHECKSUMS_QUERY
+from rescind._core.temporal_reads._run_history import read_run
 from rescind._core.temporal_reads._workflow_status import describe_owner_workflow, describe_workflow
 from rescind._operator._connection import Server, recheck_unpolled_task_types
 from rescind._operator._errors import ExitCode, Stopped
@@ -349,9 +350,9 @@ async def _compare_requests(client: Client, workflow_id: str, saga: str) -> dict
         )
         run = await read_run(client, workflow_id, (await handle.describe()).run_id)
         old = {
-            activity.params["step"]: compute_request_checksum(activity.params["request"])
-            for activity in run.activities
-            if activity.saga == saga and activity.role is Role.FORWARD and "request" in activity.params
+            call.step_name: compute_request_checksum(call.tool_input.request)
+            for call in run.calls
+            if call.saga == saga and call.role and isinstance(call.tool_input, ForwardInput)
         }
         return {step: checksum for step, checksum in new.items() if old.get(step, checksum) != checksum}
     return {}

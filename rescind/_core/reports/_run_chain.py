@@ -11,7 +11,7 @@ from temporalio.api.history.v1 import HistoryEvent
 from temporalio.client import Client
 from temporalio.service import RPCError, RPCStatusCode
 
-from rescind._core.reports._history_steps import RunHistory, read_run
+from rescind._core.temporal_reads._run_history import RunHistory, read_run
 from rescind._core.temporal_reads._workflow_status import describe_workflow
 
 

@@ -34,11 +34,12 @@ from rescind._core.protocol._saga_activities import AWAIT_DECISION_ACTIVITY
 from rescind._core.protocol._states import CLEARED_STATES
 from rescind._core.protocol._status import SagaStatus
 from rescind._core.reports._current_reports import CurrentReports
-from rescind._core.reports._history_steps import read_run, root_failure_message
 from rescind._core.reports._run_chain import fetch_previous_run, find_first_attempt, read_executions
 from rescind._core.reports._saga_traces import Execution, SagaTrace, parse_rollback_report
 from rescind._core.saga._registry import QUERY
 from rescind._core.temporal_reads._namespace import fetch_namespace_id
+from rescind._core.temporal_reads._run_events import root_failure_message
+from rescind._core.temporal_reads._run_history import read_run
 from rescind._core.temporal_reads._saga_history import SagaHistory
 from rescind._core.temporal_reads._workflow_status import describe_workflow
 from rescind._temporal_compat import get_handle_client
@@ -415,7 +416,7 @@ class _ReportBuilder:
     def _awaits_decision(self, trace: SagaTrace) -> bool:
         """Return whether the saga's latest wait for an operator's decision has not ended."""
         for activity in reversed(self._execution.activities):
-            if activity.name == AWAIT_DECISION_ACTIVITY.name and activity.saga == trace.saga:
+            if activity.has_type(AWAIT_DECISION_ACTIVITY) and activity.saga == trace.saga:
                 return activity.closed_at is None
         return False
 

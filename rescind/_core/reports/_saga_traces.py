@@ -1,11 +1,8 @@
 """Collects what the history of one execution proves about its sagas. `_saga_report.py` judges these facts."""
 
-import json
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 
-from pydantic import JsonValue
 from temporalio.api.history.v1 import HistoryEvent
 from temporalio.client import Client
 
@@ -18,32 +15,24 @@ from rescind._core.protocol._locks import CHECK_ONCE_ACTIVITY
 from rescind._core.protocol._report import Outcome, SagaReport
 from rescind._core.protocol._status import SagaStatus
 from rescind._core.protocol._system_workflows import RECONCILE_WORKFLOW, UNDO_SAGA_WORKFLOW
-from rescind._core.reports._history_steps import (
-    HistoryStep,
-    RunHistory,
-    SagaActivity,
-    list_steps,
-    parse_or_none,
-    read_run,
-)
+from rescind._core.reports._history_steps import HistoryStep, list_steps
 from rescind._core.reports._run_chain import get_previous_run, is_retry
 from rescind._core.saga._ui_details import read_grades
+from rescind._core.temporal_reads._history_call import (
+    REPORT_ACTIVITIES,
+    UNWIND_ACTIVITIES,
+    HistoryCall,
+    parse_or_none,
+)
+from rescind._core.temporal_reads._run_events import read_parent_saga
+from rescind._core.temporal_reads._run_history import RunHistory, read_run
 
 _ENTRY_CHECKS = (
-    CHECK_ONCE_ACTIVITY.name,
-    _saga_activities.IS_KEY_USED_ACTIVITY.name,
-    _saga_activities.FIND_UNFINISHED_ACTIVITY.name,
+    CHECK_ONCE_ACTIVITY,
+    _saga_activities.IS_KEY_USED_ACTIVITY,
+    _saga_activities.FIND_UNFINISHED_ACTIVITY,
 )
 """These run before a saga opens, and may prevent it."""
-
-_UNWIND_ACTIVITIES = (
-    _saga_activities.BEGIN_UNWIND_ACTIVITY.name,
-    _saga_activities.BEGIN_CHILD_UNWIND_ACTIVITY.name,
-)
-_REPORT_ACTIVITIES = (
-    _saga_activities.STORE_REPORT_ACTIVITY.name,
-    _saga_activities.STORE_REPORT_LOCALLY_ACTIVITY.name,
-)
 
 _ROLLBACK_OUTCOMES = (Outcome.UNDONE, Outcome.CANCELED, Outcome.INCOMPLETE)
 
@@ -99,7 +88,7 @@ class Execution:
         self._client = client
         self.runs = runs
         self.last_run = runs[-1]
-        self.activities = [activity for run in runs for activity in run.activities]
+        self.activities = [activity for run in runs for activity in run.calls]
         self.reset_run_ids = [run_id for run in runs for run_id in run.reset_run_ids]
 
         first = runs[0].first_event
@@ -120,7 +109,7 @@ class Execution:
 
     async def load(self) -> None:
         """List the steps, and add the facts of the runs that resets discarded."""
-        self.steps = await list_steps(self.activities)
+        self.steps = await list_steps(self.runs)
         for run_id in self.reset_run_ids:
             await self._add_discarded_run(run_id)
 
@@ -128,22 +117,21 @@ class Execution:
         """Return an empty trace for this execution's saga with a key, without adding it to `traces`."""
         return SagaTrace(str(SagaId(self.last_run.workflow_id, self.last_run.first_run_id, key=key)))
 
-    def _trace_activity(self, activity: SagaActivity) -> None:
+    def _trace_activity(self, activity: HistoryCall) -> None:
         """Add what an activity proves to the trace of its saga, if the history shows which saga that is."""
-        name = activity.name
-        is_failed_local = activity.context.is_local and not activity.has_succeeded
-        if name in _ENTRY_CHECKS or is_failed_local:
+        is_failed_local = activity.is_local and not activity.has_succeeded
+        if activity.has_type(*_ENTRY_CHECKS) or is_failed_local:
             return
-        if activity.saga and "epoch" in activity.params:  # the input is a `SagaRef`
+        if activity.saga and activity.saga_ref:
             trace = self._trace_saga(activity.saga)
-        elif name == _saga_activities.SEAL_ACTIVITY_NAME or name in _UNWIND_ACTIVITIES:
-            # The input is unknown for a local seal, or with an unknown codec. If the saga has a key, the activity's ID
-            # begins with `KEY~`. Otherwise it has no `~`, which gives the empty key.
-            trace = self._trace_key(activity.scheduled.activity_id.rpartition("~")[0])
+        elif activity.has_type(_saga_activities.SEAL_ACTIVITY, *UNWIND_ACTIVITIES):
+            trace = self._trace_key(
+                activity.saga_key
+            )  # the input is unknown for a local seal, or with an unknown codec
         else:
             return
         trace.time = activity.event.event_time.ToNanoseconds()
-        if name in _UNWIND_ACTIVITIES:
+        if activity.has_type(*UNWIND_ACTIVITIES):
             trace.is_unwinding = True
         if activity.has_succeeded:
             _trace_success(trace, activity)
@@ -151,8 +139,8 @@ class Execution:
     def _trace_child(self, event: HistoryEvent) -> None:
         child = event.child_workflow_execution_started_event_attributes
         if SAGA_HEADER in child.header.fields:  # its steps belong to a saga of this workflow
-            with suppress(ValueError, KeyError):  # a codec may cover headers
-                self._trace_saga(json.loads(child.header.fields[SAGA_HEADER].data)["under"]["saga"])
+            if saga := read_parent_saga(child.header.fields):
+                self._trace_saga(saga)
         elif child.workflow_type.name not in (UNDO_SAGA_WORKFLOW, RECONCILE_WORKFLOW):
             self.children[child.workflow_execution.run_id] = child.workflow_execution.workflow_id
 
@@ -179,28 +167,29 @@ class Execution:
             trace = self.traces.get(key)
             if trace and not trace.is_unwinding:
                 trace.pivot = trace.pivot or earlier.pivot
-        self.steps += [step for step in await list_steps(discarded.activities) if step.saga in forgotten]
+        self.steps += [step for step in await list_steps(discarded.runs) if step.saga in forgotten]
         self.children |= discarded.children
         self.was_kept |= discarded.was_kept
         for earlier_run_id in discarded.reset_run_ids:
             await self._add_discarded_run(earlier_run_id)
 
 
-def _trace_success(trace: SagaTrace, activity: SagaActivity) -> None:
-    name = activity.name
-    if name == _saga_activities.DECLARE_PIVOT_ACTIVITY.name:
-        trace.pivot = activity.params["step"]
-    elif name in _UNWIND_ACTIVITIES and activity.result:
-        trace.pivot = activity.result.get("pivot")  # None unless the ledger has rejected the unwind
-    elif name == _saga_activities.SEAL_ACTIVITY_NAME:
+def _trace_success(trace: SagaTrace, activity: HistoryCall) -> None:
+    if activity.has_type(_saga_activities.DECLARE_PIVOT_ACTIVITY):
+        trace.pivot = activity.step_name
+    elif unwind := activity.read_result(*UNWIND_ACTIVITIES):
+        trace.pivot = unwind.pivot  # None unless the ledger has rejected the unwind
+    elif activity.has_type(_saga_activities.SEAL_ACTIVITY):
+        seal = activity.read_input(_saga_activities.SEAL_ACTIVITY)
+        table = activity.read_result(_saga_activities.SEAL_ACTIVITY)
         trace.is_sealed = True
-        trace.is_final = bool(activity.params.get("final"))
-        trace.grades.update(read_grades(activity.result))
-    elif name in _REPORT_ACTIVITIES:
-        trace.report = parse_rollback_report(activity.params.get("report"))
+        trace.is_final = seal is not None and seal.final
+        trace.grades.update(read_grades([*table.root] if table else []))
+    elif stored := activity.read_input(*REPORT_ACTIVITIES):
+        trace.report = parse_rollback_report(stored.report)
 
 
-def parse_rollback_report(value: JsonValue) -> SagaReport | None:
+def parse_rollback_report(value: object) -> SagaReport | None:
     """Return the value as a report, or None unless it is the report of a rollback that has ended."""
     report = parse_or_none(value, SagaReport)
     return report if report and report.outcome in _ROLLBACK_OUTCOMES else None

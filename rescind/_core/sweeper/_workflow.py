@@ -41,9 +41,9 @@ from rescind._core.encryption._config import get_workflow_converter, require_key
 from rescind._core.encryption._keys import EncryptionError, StrictKeyRing, make_missing_key_error
 from rescind._core.protocol._payloads import ActivitySpec
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
-from rescind._core.reports._history_steps import parse_or_none, read_run
 from rescind._core.saga._scheduling import start_internal_activity
 from rescind._core.sweeper._incidents import SweepAlertState, start_sweep_alert
+from rescind._core.temporal_reads._run_history import read_run
 from rescind._core.worker._start_recovery import DEFAULT_GRACE
 
 SWEEP_WORKFLOW = "rescind.Sweep"
@@ -337,7 +337,7 @@ async def read_count_of_sweep(client: Client, sweep_run: ScheduleActionExecution
     if is_unreported:
         with suppress(EncryptionError):  # see `_decode_sweep_count`
             run = await read_run(client, sweep_run.workflow_id, sweep_run.first_execution_run_id)
-            results = (parse_or_none(activity.result, SweepResult) for activity in run.activities)
+            results = (call.read_result(SWEEP_ACTIVITY) for call in run.calls)
             return max([count or 0, *(result.looks for result in results if result)]) or None
     return count
 

@@ -5,7 +5,7 @@ An event ID is unique only within its run, so readers keep an `ActivityEvents` i
 
 import json
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
@@ -16,6 +16,7 @@ from temporalio.api.failure.v1 import Failure
 from temporalio.api.history.v1 import ActivityTaskScheduledEventAttributes, HistoryEvent
 from temporalio.converter import ActivitySerializationContext, DataConverter
 
+from rescind._core.protocol._checkpoint import SAGA_HEADER
 from rescind._core.protocol._payloads import FailedAttempt, StepRef, is_internal_activity
 from rescind._core.protocol._saga_activities import SEAL_ACTIVITY_NAME
 
@@ -253,6 +254,21 @@ def read_scheduled(event: HistoryEvent) -> ActivityTaskScheduledEventAttributes:
 def is_unkeyed_seal(scheduled: ActivityTaskScheduledEventAttributes) -> bool:
     """Return whether an activity seals a saga without a key."""
     return scheduled.activity_type.name == SEAL_ACTIVITY_NAME and "~" not in scheduled.activity_id
+
+
+def read_parent_saga(headers: Mapping[str, Payload]) -> str | None:
+    """Return the saga to which a child workflow's headers give its steps. None if they name none, or are unreadable."""
+    if SAGA_HEADER not in headers:
+        return None
+    try:
+        checkpoint = json.loads(headers[SAGA_HEADER].data)
+    except ValueError:  # a codec may cover the values of headers
+        return None
+    match checkpoint:
+        case {"under": {"saga": str(saga)}}:
+            return saga
+        case _:
+            return None
 
 
 def root_failure_message(failure: Failure) -> str:

@@ -12,7 +12,7 @@ from temporalio.worker import ActivityInboundInterceptor, Interceptor
 from rescind import Risk, Saga, undoable, undoable_remote
 from rescind._core.approvals._payloads import ApprovalStatus
 from rescind._core.failover._ledger_rebuild import LedgerRebuilder
-from rescind._core.reports._history_steps import read_run
+from rescind._core.temporal_reads._run_history import read_run
 from rescind._operator._bulk_resume import BulkResume, list_resume_targets
 from rescind._operator._connection import Server
 from rescind.cli._app import app as rescind
@@ -241,7 +241,7 @@ async def test_repair_keeps_the_votes_for_a_reverted_request_and_no_lapsed_one(o
     run = await read_run(order.app.client, order.handle.id, (await order.handle.describe()).run_id)
     async with Ledger(create_ledger(stack_environment), connections=1) as empty:
         for ledger in (empty, order.ledger):
-            await LedgerRebuilder(ledger, request.saga.partition("/")[0]).apply(run.activities)
+            await LedgerRebuilder(ledger, request.saga.partition("/")[0]).apply(run.calls)
             [restored] = await order.list_requests(ledger)
             assert (restored.shown, [vote.who for vote in restored.given]) == (request.shown, ["cleo"])
 

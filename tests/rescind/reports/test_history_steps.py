@@ -13,8 +13,9 @@ from temporalio.contrib.pydantic import pydantic_data_converter
 from temporalio.converter import DataConverter, PayloadCodec
 
 from rescind import Outcome, SagaReport
-from rescind._core.reports._history_steps import RunHistory, UnreadableHistoryError, list_steps
+from rescind._core.reports._history_steps import list_steps
 from rescind._core.reports._saga_report import _combine_reports, _FoundSaga
+from rescind._core.temporal_reads._run_history import RunHistory, UnreadableHistoryError
 from tests.compat.histories import FOLDER
 
 
@@ -42,7 +43,7 @@ async def told(
             yield event
 
     run = await RunHistory(converter, "default", "recorded", "", **options).read(list_events())
-    steps = await list_steps(run.activities)
+    steps = await list_steps([run])
     return {step.report.step: step.report.state.value for step in steps}
 
 
