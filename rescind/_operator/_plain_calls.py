@@ -11,6 +11,7 @@ from temporalio.service import RPCError, RPCStatusCode
 from rescind._core.protocol._checkpoint import KEYED_SAGAS_HEADER, SAGA_HEADER
 from rescind._core.protocol._payloads import is_internal_activity
 from rescind._core.protocol._saga_activities import BEGIN_UNWIND_ACTIVITY, SEAL_ACTIVITY_NAME
+from rescind._core.temporal_reads._call_decoder import is_of_step
 from rescind._core.temporal_reads._run_events import ActivityEvents, RunEvents
 
 _SAGA_ENDINGS = (BEGIN_UNWIND_ACTIVITY.name, SEAL_ACTIVITY_NAME)
@@ -99,7 +100,7 @@ class _WorkflowReader:
             self._has_saga |= name in _SAGA_ENDINGS
         elif name in self._names or self._has_saga:  # a codec may be too slow to ask about each call
             return
-        elif await activity.is_of_step(self._client.data_converter):
+        elif await is_of_step(self._client.data_converter, activity):
             self._has_saga = True
         else:
             self._names.append(name)

@@ -9,7 +9,7 @@ import re
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Any, NamedTuple, cast
+from typing import NamedTuple, cast
 
 from google.protobuf.timestamp_pb2 import Timestamp
 from temporalio.api.common.v1 import WorkflowExecution
@@ -50,7 +50,7 @@ from rescind._core.reports._waits import (
 from rescind._core.saga._retry_notes import RETRY_MEMO_PREFIX, RetryNote
 from rescind._core.temporal_reads._history_cache import HistoryCache
 from rescind._core.temporal_reads._run_events import STEP_ACTIVITY_ID
-from rescind._core.temporal_reads._saga_work import SagaWork
+from rescind._core.temporal_reads._saga_work import InputNames, SagaWork
 from rescind._core.temporal_reads._workflow_status import (
     describe_owner_workflow,
     describe_workflow_or_none,
@@ -74,12 +74,11 @@ class _Schedule(NamedTuple):
     """What the event that scheduled an activity shows.
 
     Attributes:
-        params: The `saga` that its input names, and the `step` if it is a step's call. As in `SagaWork.read_input`, it
-            is empty if the input names no saga, and None if the input is unknown.
+        names: What its input names, or None if the input is unknown. The input itself may be too large to cache.
         first_scheduled: When its first attempt was scheduled, or a later time if the history is too long to read.
     """
 
-    params: dict[str, Any] | None = None
+    names: InputNames | None = None
     first_scheduled: datetime | None = None
 
 
@@ -327,7 +326,7 @@ class _RunReader:
             if pending.activity_type.name in (SEND_ALERT_ACTIVITY.name, AWAIT_DECISION_ACTIVITY.name):
                 continue
             schedule = await self._get_schedule(pending)
-            if not self._work.is_shared(self._run) or self._work.includes_activity(pending, schedule.params):
+            if not self._work.is_shared(self._run) or self._work.includes_activity(pending, schedule.names):
                 waits.append(await self._read_activity(pending, schedule))
         if self._work.includes_unnamed or not self._work.is_shared(self._run):
             waits += [await self._read_operation(each) for each in description.pending_nexus_operations]
@@ -382,14 +381,8 @@ class _RunReader:
         if event is None:
             oldest = _to_datetime(self._events[-1].event_time) if self._events else self._run.start_time
             return _Schedule(first_scheduled=oldest), self._is_readable
-        params = await self._work.read_input(self._run, event)
-        is_conclusive = params is not None
-        if params:  # the cache keeps only the names, because a request may be large
-            names = {"saga": params["saga"]}
-            if "request" in params:
-                names["step"] = params.get("step", "")
-            params = names
-        return _Schedule(params, _to_datetime(event.event_time)), is_conclusive
+        names = await self._work.read_input(self._run, event)
+        return _Schedule(names, _to_datetime(event.event_time)), names is not None
 
     async def _read_workflow_task(self) -> Wait:
         task = self._run.raw_description.pending_workflow_task
@@ -429,21 +422,20 @@ class _RunReader:
             if event or not await self._fetch_page():
                 return event
 
-    def _get_step_id(self, pending: PendingActivityInfo, params: dict[str, Any] | None) -> str:
+    def _get_step_id(self, pending: PendingActivityInfo, names: InputNames | None) -> str:
         """Return the text to match with `STEP_ACTIVITY_ID`, which is empty if the activity belongs to no step.
 
-        The input decides if it can, because the application may have chosen the activity's ID. `params` is as in
-        `_Schedule`: None if the input is unknown, and empty if it shows that this is the application's own call.
+        The input decides if it is known, because the application may have chosen the activity's ID.
         """
-        if params is not None and not is_internal_activity(pending.activity_type.name):
-            if not params:
+        if names is not None and not is_internal_activity(pending.activity_type.name):
+            if not names.saga:  # the application's own call
                 return ""
-            if "step" in params:
-                return cast("str", params["step"])
+            if names.called_step:
+                return names.called_step
         return pending.activity_id.removeprefix(self._prefix)
 
     async def _read_activity(self, pending: PendingActivityInfo, schedule: _Schedule) -> Wait:
-        parts = STEP_ACTIVITY_ID.fullmatch(self._get_step_id(pending, schedule.params))
+        parts = STEP_ACTIVITY_ID.fullmatch(self._get_step_id(pending, schedule.names))
         state = _get_activity_state(pending)
         scheduled = _to_datetime(pending.scheduled_time)
         return Wait(

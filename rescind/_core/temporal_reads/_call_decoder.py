@@ -62,7 +62,7 @@ class Unreadable:
 
 
 class _Names(FrozenModel):
-    """What the input of an internal activity may name, if it has no `StepRef`."""
+    """What the input of an internal activity or workflow may name, if it has no `StepRef`."""
 
     saga: str = ""
     step: str = ""
@@ -90,12 +90,12 @@ async def decode_input_and_result(converter: DataConverter, activity: ActivityEv
     return call
 
 
-async def decode_given_result(converter: DataConverter, call: HistoryCall) -> str | None:
+async def decode_given_result(converter: DataConverter, activity: ActivityEvents) -> str | None:
     """Return the JSON with which somebody has completed a step's own activity, or None if a worker produced its result.
 
     The JSON is empty if the result is unreadable.
     """
-    result = await decode_first(converter, call.result_payloads, call)
+    result = await decode_first(converter, activity.result_payloads, activity)
     if parse_or_none(result, StepResult):
         return None
     try:
@@ -160,6 +160,12 @@ def identify_call(
 def with_output(call: HistoryCall, output: object) -> HistoryCall:
     """Return a copy of the call with an output that `decode_first` has returned."""
     return replace(call, output_json=None if isinstance(output, Unreadable) else output)
+
+
+def read_named_saga(params: object) -> str:
+    """Return the saga that the input of an undo workflow or a reconciliation names, or an empty string."""
+    names = parse_known_members(params, _Names)
+    return names.saga if names else ""
 
 
 def _identify_regular(call: HistoryCall, params: dict[str, Any]) -> HistoryCall:

@@ -8,9 +8,6 @@ Until such a step is settled, only its run's history has the given result, in on
 Only those activities are decoded, because a codec may be too slow for all. `worker/_completions.py` uses the results.
 """
 
-import json
-from contextlib import suppress
-
 from temporalio.api.history.v1 import HistoryEvent
 from temporalio.client import Client
 from temporalio.converter import DataConverter
@@ -18,9 +15,11 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core.adapters._step_kind import is_remote_tool
 from rescind._core.encryption._config import get_workflow_converter
-from rescind._core.protocol._payloads import ForwardInput, SettleInput, StepRef, StepResult
+from rescind._core.protocol._payloads import SettleInput
+from rescind._core.temporal_reads._call_decoder import decode_given_result, decode_input
 from rescind._core.temporal_reads._history_cache import HistoryCache
-from rescind._core.temporal_reads._run_events import ActivityEvents, RunEvents, parse_or_none
+from rescind._core.temporal_reads._history_call import Role
+from rescind._core.temporal_reads._run_events import ActivityEvents, RunEvents
 from rescind._core.temporal_reads._workflow_status import describe_workflow_or_none
 
 _CLOSING_EVENTS = {
@@ -66,31 +65,26 @@ class CompletionEvents(RunEvents):
         for call in self._last_settling.values():
             is_settled = call.has_succeeded and call.id_parts and call.id_parts["action"] == "settle"
             if not is_settled:
-                found.append(parse_or_none(await _decode_input(converter, call), SettleInput))
+                found.append(await _read_settle_input(converter, call))
         found += [await _read_given_result(converter, call) for call in self._unprocessed]
         return [step for step in found if step and step.completion is not None]
 
 
-async def _decode_input(converter: DataConverter, call: ActivityEvents) -> object:
-    with suppress(Exception):  # an application's codec may raise anything
-        return (await converter.with_context(call.context).decode(call.scheduled.input.payloads[:1]))[0]
-    return None
+async def _read_settle_input(converter: DataConverter, activity: ActivityEvents) -> SettleInput | None:
+    call = await decode_input(converter, activity)
+    return call.tool_input if call and isinstance(call.tool_input, SettleInput) else None
 
 
-async def _read_given_result(converter: DataConverter, call: ActivityEvents) -> SettleInput | None:
+async def _read_given_result(converter: DataConverter, activity: ActivityEvents) -> SettleInput | None:
     """Return the step with its completion, if this is a step's own activity and no worker produced its result."""
-    if call.scheduled.activity_type.name.startswith("rescind."):
+    if activity.is_internal:
         return None
-    step = parse_or_none(await _decode_input(converter, call), ForwardInput)
-    if step is None or not step.seq or is_remote_tool(step.tool):  # a read-only step has no position
+    call = await decode_input(converter, activity)
+    step = call.step if call and call.role is Role.FORWARD else None
+    if step is None or is_remote_tool(step.tool):
         return None
-    completion = ""
-    with suppress(Exception):  # an application's codec may raise anything
-        value = next(iter(await converter.with_context(call.context).decode(call.result_payloads[:1])), None)
-        if parse_or_none(value, StepResult):
-            return None
-        completion = json.dumps(value)
-    return SettleInput(**step.model_dump(include={*StepRef.model_fields}), completion=completion)
+    completion = await decode_given_result(converter, activity)
+    return None if completion is None else SettleInput(**step.model_dump(), completion=completion)
 
 
 async def fetch_completions(client: Client, workflow_id: str, run_id: str) -> list[SettleInput]:

@@ -1,4 +1,4 @@
-"""Joins the events of one workflow run into activities, and recognizes those of steps.
+"""Joins the events of one workflow run into activities. It decodes no payload: `_call_decoder.py` does that.
 
 An event ID is unique only within its run, so readers keep an `ActivityEvents` instead of the ID.
 """
@@ -10,14 +10,13 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
-from pydantic import BaseModel, ValidationError
 from temporalio.api.common.v1 import Payload
 from temporalio.api.failure.v1 import Failure
 from temporalio.api.history.v1 import ActivityTaskScheduledEventAttributes, HistoryEvent
-from temporalio.converter import ActivitySerializationContext, DataConverter
+from temporalio.converter import ActivitySerializationContext
 
 from rescind._core.protocol._checkpoint import SAGA_HEADER
-from rescind._core.protocol._payloads import FailedAttempt, StepRef, is_internal_activity
+from rescind._core.protocol._payloads import is_internal_activity
 from rescind._core.protocol._saga_activities import SEAL_ACTIVITY_NAME
 
 LOCAL_ACTIVITY_MARKER = "core_local_activity"
@@ -95,43 +94,6 @@ class ActivityEvents:
     def saga_key(self) -> str:
         """The key in the ID of a seal or an unwind, such as `may~seal`. It is empty for a saga without a key."""
         return self.scheduled.activity_id.rpartition("~")[0]
-
-    async def is_of_step(self, converter: DataConverter) -> bool | None:
-        """Return whether it calls, settles or undoes a step. None means that its own events do not show that.
-
-        A regular activity's input names its step. A local one's input is not recorded, but a quick step cannot choose
-        its ID, and its wrapper replaces the result and the failure's details. A timeout has neither.
-        """
-        is_local = self.context.is_local
-        if is_local and not self.id_parts:
-            return False
-        payloads = self.output if is_local else self.scheduled.input.payloads
-        try:
-            values = await converter.with_context(self.context).decode(payloads[:1])
-        except Exception:  # noqa: BLE001  (an application's codec may raise anything)
-            # Without the codec's key, only the ID and the summary are left. Every release gives its steps a summary.
-            return bool(self.id_parts) and self.event.HasField("user_metadata")
-        value = values[0] if values else None
-        if is_local:
-            return self._is_from_wrapper(value)
-        step = parse_or_none(value, StepRef)
-        return bool(step and step.saga)
-
-    def _is_from_wrapper(self, output: object) -> bool | None:
-        """Return whether a local activity's output has the shape that the wrapper of a step or of its undo produces.
-
-        Those are a `StepResult`, a `Restoration` or a `FailedAttempt` as JSON. Any other failure gives None, because a
-        step that timed out has no details either.
-        """
-        if not self.has_succeeded:
-            return True if parse_or_none(output, FailedAttempt) else None
-        match output:
-            case {"state": "applied", "result": object(), "changed": bool()}:
-                return True
-            case {"grade": str()} if self.id_parts:
-                return self.id_parts["action"] == "undo"
-            case _:
-                return False
 
 
 class RunEvents:
@@ -296,11 +258,3 @@ def make_activity_context(
         activity_task_queue=scheduled.task_queue.name,
         is_local=is_local,
     )
-
-
-def parse_or_none[ModelT: BaseModel](value: object, model: type[ModelT]) -> ModelT | None:
-    """Return the value as the model, or None if it is missing, unreadable or from an incompatible release."""
-    try:
-        return model.model_validate(value)
-    except ValidationError:
-        return None

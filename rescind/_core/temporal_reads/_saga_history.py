@@ -13,7 +13,6 @@ The list of undeclared calls that is rebuilt for a terminated workflow can there
 """
 
 import asyncio
-import json
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from datetime import timedelta
@@ -43,9 +42,13 @@ from rescind._core.protocol._payloads import (
     is_internal_activity,
     parse_origin,
 )
-from rescind._core.protocol._saga_activities import DECLARE_PIVOT_ACTIVITY, SEAL_ACTIVITY_NAME
+from rescind._core.protocol._saga_activities import DECLARE_PIVOT_ACTIVITY, SEAL_ACTIVITY, SEAL_ACTIVITY_NAME
+from rescind._core.temporal_reads._call_decoder import (
+    decode_input,
+    is_of_step,
+)
 from rescind._core.temporal_reads._completed_steps import CompletionEvents
-from rescind._core.temporal_reads._run_events import ActivityEvents
+from rescind._core.temporal_reads._run_events import ActivityEvents, read_parent_saga
 from rescind._core.temporal_reads._workflow_status import describe_owner_workflow
 
 _MAX_READ_ATTEMPTS = 3
@@ -254,14 +257,10 @@ class SagaHistory:
         """Read an activity when it is scheduled. Later events fill in the outcome of `call`."""
         self._add_marked_calls(call.scheduled.header.fields)
         await self._note_activity(run, call)
-        if call.context.is_local:  # the history does not have its input
-            return
-        name = call.scheduled.activity_type.name
-        activity_id = call.scheduled.activity_id
         # A long step name ends in `~` and a hash, so only the input can confirm whose announcement this is.
-        if name == DECLARE_PIVOT_ACTIVITY.name and activity_id.startswith(self._id.key):
+        if call.name == DECLARE_PIVOT_ACTIVITY.name and call.scheduled.activity_id.startswith(self._id.key):
             await self._read_announcement(call)
-        elif name == SEAL_ACTIVITY_NAME and activity_id.rpartition("~")[0] == self._id.key:
+        elif call.name == SEAL_ACTIVITY_NAME and call.saga_key == self._id.key:
             await self._read_seal(call)
 
     async def _note_activity(self, run: _Run, call: ActivityEvents) -> None:
@@ -269,10 +268,10 @@ class SagaHistory:
 
         An undecided one, such as a quick step that timed out, counts as a call, but may also have begun the saga.
         """
-        name = call.scheduled.activity_type.name
+        name = call.name
         parts = call.id_parts
         step = parts["step"] if parts else ""
-        if call.context.is_local:
+        if call.is_local:
             is_ours = await self._is_rescind_activity(call)
         else:
             kind = (name, bool(step))
@@ -283,7 +282,7 @@ class SagaHistory:
 
         if not is_ours:
             run.calls.add(name)
-            if call.context.is_local and run.may_have_saga:
+            if call.is_local and run.may_have_saga:
                 run.local_calls.append(_LocalCall(name, possible_step=step if is_undecided else ""))
         elif step:
             run.steps.add(step)
@@ -292,37 +291,33 @@ class SagaHistory:
 
     async def _is_rescind_activity(self, call: ActivityEvents) -> bool | None:
         """Return whether an activity is internal or belongs to a step, or None if its events do not show that."""
-        if is_internal_activity(call.scheduled.activity_type.name):
+        if call.is_internal:
             return True
-        return await call.is_of_step(self._client.data_converter)
+        return await is_of_step(self._client.data_converter, call)
 
     async def _read_announcement(self, call: ActivityEvents) -> None:
-        with suppress(Exception):  # an application's codec may raise anything
-            step = StepRef.model_validate(await self._decode_input(call))
-            if step.saga == self._saga:
-                self._announcements.append((call, step))
+        decoded = await decode_input(self._client.data_converter, call)
+        if decoded and decoded.step and decoded.saga == self._saga:
+            self._announcements.append((call, decoded.step))
 
     async def _read_seal(self, call: ActivityEvents) -> None:
         """Keep the saga's first final seal that has not failed, in the form that commits and releases the locks."""
-        with suppress(Exception):  # an application's codec may raise anything
-            seal = SealInput.model_validate(await self._decode_input(call))
-            is_final = seal.final or seal.is_provisional
-            if seal.saga == self._saga and is_final and not self.final_seal:
-                commit = seal.model_copy(update={"final": True, "keeps_locks": False})
-                self._final_seals.append((call, commit))
-                self.add_calls(seal.untracked_calls)
-
-    async def _decode_input(self, call: ActivityEvents) -> object:
-        converter = self._client.data_converter.with_context(call.context)
-        return (await converter.decode(call.scheduled.input.payloads))[0]
+        decoded = await decode_input(self._client.data_converter, call)
+        seal = decoded.read_input(SEAL_ACTIVITY) if decoded else None
+        if seal is None or seal.saga != self._saga:
+            return
+        is_final = seal.final or seal.is_provisional
+        if is_final and not self.final_seal:
+            commit = seal.model_copy(update={"final": True, "keeps_locks": False})
+            self._final_seals.append((call, commit))
+            self.add_calls(seal.untracked_calls)
 
     def _read_child_start(self, run: _Run, event: HistoryEvent) -> None:
         """Read a child saga's run later, unless it belongs to another saga. Count any other child as a call."""
         child = event.child_workflow_execution_started_event_attributes
         if SAGA_HEADER in child.header.fields:
-            with suppress(ValueError, KeyError):  # a codec may cover the value
-                if json.loads(child.header.fields[SAGA_HEADER].data)["under"]["saga"] != self._saga:
-                    return
+            if read_parent_saga(child.header.fields) not in (None, self._saga):
+                return
             self._unread_runs.append((child.workflow_execution.workflow_id, child.workflow_execution.run_id))
         elif child.workflow_type.name and not is_internal_activity(child.workflow_type.name):
             run.calls.add(child.workflow_type.name)

@@ -1,9 +1,8 @@
 """Decides which of a workflow's pending activities and children belong to one of its sagas."""
 
-import json
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
+from typing import NamedTuple
 
 from temporalio.api.history.v1 import HistoryEvent
 from temporalio.api.workflow.v1 import PendingActivityInfo, PendingChildExecutionInfo
@@ -11,15 +10,27 @@ from temporalio.client import Client, WorkflowExecutionDescription
 
 from rescind._core._timings import TIMINGS
 from rescind._core.encryption._config import get_workflow_converter
-from rescind._core.protocol._checkpoint import SAGA_HEADER
 from rescind._core.protocol._keys import parse_saga_id
-from rescind._core.protocol._payloads import SagaRef, is_internal_activity
+from rescind._core.protocol._payloads import ForwardInput, is_internal_activity
 from rescind._core.protocol._states import SagaState
 from rescind._core.protocol._system_workflows import RECONCILE_WORKFLOW, UNDO_SAGA_WORKFLOW
+from rescind._core.temporal_reads._call_decoder import decode_input, read_named_saga
 from rescind._core.temporal_reads._history_cache import HistoryCache
-from rescind._core.temporal_reads._run_events import STEP_ACTIVITY_ID, make_activity_context, parse_or_none
+from rescind._core.temporal_reads._run_events import STEP_ACTIVITY_ID, RunEvents, read_parent_saga
 
 _keys_by_child_run: HistoryCache[str | None] = HistoryCache()
+
+
+class InputNames(NamedTuple):
+    """What an activity's input names. Both are empty for a call of the application.
+
+    Attributes:
+        saga: The saga for which the activity works.
+        called_step: The step, if the activity is that step's call. Only then can the application have chosen its ID.
+    """
+
+    saga: str = ""
+    called_step: str = ""
 
 
 @dataclass(frozen=True)
@@ -53,29 +64,29 @@ class SagaWork:
 
     async def read_input(
         self, run: WorkflowExecutionDescription, scheduled: HistoryEvent
-    ) -> dict[str, Any] | None:
-        """Return an activity's input if it names a saga, `{}` if it does not, or None if it is unreadable."""
-        attributes = scheduled.activity_task_scheduled_event_attributes
-        context = make_activity_context(self.client.namespace, run.id, run.workflow_type, attributes)
-        with suppress(Exception):  # an application's codec may raise anything
-            values = await self.client.data_converter.with_context(context).decode(
-                attributes.input.payloads[:1]
-            )
-            return dict(values[0]) if values and parse_or_none(values[0], SagaRef) else {}
-        return None
+    ) -> InputNames | None:
+        """Return what an activity's input names, or None if it is unreadable."""
+        events = RunEvents(self.client.namespace, run.id, run.run_id, workflow_type=run.workflow_type)
+        activity = events.add_event(scheduled)
+        call = await decode_input(self.client.data_converter, activity) if activity else None
+        if call is None:
+            return None
+        owner = call.saga_ref
+        is_call = isinstance(call.tool_input, ForwardInput)
+        return InputNames(owner.saga if owner else "", call.step_name if is_call else "")
 
-    def includes_activity(self, pending: PendingActivityInfo, params: dict[str, Any] | None) -> bool:
-        """Return whether the saga waits for an activity. `params` is the result of `read_input`, or None if unread.
+    def includes_activity(self, pending: PendingActivityInfo, names: InputNames | None) -> bool:
+        """Return whether the saga waits for an activity. `names` is the result of `read_input`, or None if unread.
 
         The activity's ID counts only if its input names no saga. For the key `a`, `a~charge#1` is included and
         `b~charge#1` is not. An ID such as `7` is included if `includes_unnamed` is true.
         """
         key = parse_saga_id(self.saga).key
         activity_id = pending.activity_id
-        if params:
-            return parse_saga_id(params["saga"]).key == key
+        if names and names.saga:
+            return parse_saga_id(names.saga).key == key
         # A readable input that names no saga is not a step's, whatever the ID looks like.
-        may_be_step = params is None and STEP_ACTIVITY_ID.fullmatch(activity_id) is not None
+        may_be_step = names is None and STEP_ACTIVITY_ID.fullmatch(activity_id) is not None
         if not key:
             return self.includes_unnamed or may_be_step or is_internal_activity(pending.activity_type.name)
         if activity_id.startswith(f"{key}~"):
@@ -98,14 +109,12 @@ class SagaWork:
         handle = self.client.get_workflow_handle(child.workflow_id)
         events = handle.fetch_history_events(page_size=1, rpc_timeout=TIMINGS.workflow_describe_timeout)
         started = (await anext(events)).workflow_execution_started_event_attributes
-        value: object = None
+        saga: str | None
         if child.workflow_type_name in (UNDO_SAGA_WORKFLOW, RECONCILE_WORKFLOW):
             converter = get_workflow_converter(self.client, child.workflow_id)
-            [value] = await converter.decode(started.input.payloads[:1])
-        elif SAGA_HEADER in started.header.fields:
-            value = json.loads(started.header.fields[SAGA_HEADER].data)
-        match value:
-            case {"under": {"saga": str(named)}} | {"saga": str(named)}:
-                return parse_saga_id(named).key, bool(child.run_id)
-            case _:
-                return None, bool(child.run_id)
+            [params] = await converter.decode(started.input.payloads[:1])
+            saga = read_named_saga(params)
+        else:
+            saga = read_parent_saga(started.header.fields)
+        key = parse_saga_id(saga).key if saga else None
+        return key, bool(child.run_id)

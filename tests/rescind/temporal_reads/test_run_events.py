@@ -9,6 +9,7 @@ from temporalio.client import WorkflowHistory
 from temporalio.converter import DataConverter
 
 from rescind._core.encryption._config import EncryptionConfig
+from rescind._core.temporal_reads._call_decoder import is_of_step
 from rescind._core.temporal_reads._run_events import RunEvents
 from rescind._core.temporal_reads._saga_history import SagaHistory
 from tests.compat.histories import FOLDER as HISTORIES
@@ -38,7 +39,7 @@ async def test_recorded_steps_are_recognized_with_and_without_keys(folder):
             *filter(None, map(run.add_event, WorkflowHistory.from_json("recorded", history).events))
         ]:
             if call.id_parts and not call.scheduled.activity_type.name.startswith("rescind."):
-                answers |= {await call.is_of_step(WITH_KEYS), await call.is_of_step(UNREADABLE)}
+                answers |= {await is_of_step(WITH_KEYS, call), await is_of_step(UNREADABLE, call)}
     assert answers == {True}
 
 
