@@ -43,16 +43,15 @@ from pydantic import JsonValue
 
 from rescind._core.failover._ledger_calls import REPAIR_EPOCH
 from rescind._core.failover._lost_decisions import apply_request_changes, restore_approval
+from rescind._core.failover._restored_steps import dump_undo_reason, seconds_since
 from rescind._core.failover._step_timeline import (
     StepChanges,
     StepTimeline,
     Write,
-    dump_undo_reason,
     get_address,
     get_start,
     list_step_names,
     restore_facts,
-    seconds_since,
 )
 from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._connection import call_function
