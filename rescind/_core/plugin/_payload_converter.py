@@ -63,7 +63,7 @@ _COMPACT_MODELS: dict[type, tuple[str, ...]] = {
 
 Stored payloads omit these defaults, so a default of one of these models can never change. The listed fields are always
 written, because `resume/_closed_run.py` recognizes a step or an undo by their presence. A step's result must not be
-added here, because `temporal_reads/_run_events.py` recognizes a quick step by the fields in its JSON.
+added here, because `temporal_reads/_call_decoder.py` recognizes a quick step by the fields in its JSON.
 """
 
 

@@ -113,7 +113,7 @@ class RunHistory(RunEvents):
         if not self._is_strict:
             if isinstance(value.error, EncryptionError):
                 raise value.error
-            if is_encrypted(payloads[0]) and not self._converter.payload_codec:
+            if payloads and is_encrypted(payloads[0]) and not self._converter.payload_codec:
                 raise make_missing_key_error(payloads[0])
         elif activity and may_be_of_rescind(
             activity
