@@ -18,9 +18,7 @@ from rescind._core._timings import TIMINGS
 from rescind._core.protocol._keys import get_foreign_namespace_id
 from rescind._core.protocol._saga_activities import RECORD_OVERLAPPING_CALL_ACTIVITY
 from rescind._core.sweeper._workflow import SWEEP_WORKFLOW
-from rescind._core.temporal_reads._history_call import (
-    HistoryCall,
-)
+from rescind._core.temporal_reads._history_call import HistoryCall
 from rescind._core.temporal_reads._run_history import RunHistory, UnreadableHistoryError, read_run
 from rescind._core.temporal_reads._workflow_status import OPEN_RUNS_QUERY, describe_workflow, list_runs
 

@@ -21,11 +21,7 @@ from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._digests import KeyedDigests
 from rescind._core.ledger._results import EffectAddress
 from rescind._core.protocol._states import GateState
-from rescind._core.temporal_reads._history_call import (
-    APPROVAL_ACTIVITIES,
-    APPROVAL_REQUESTS,
-    HistoryCall,
-)
+from rescind._core.temporal_reads._history_call import APPROVAL_ACTIVITIES, APPROVAL_REQUESTS, HistoryCall
 from rescind._core.worker._approvals import record_approval_request
 
 

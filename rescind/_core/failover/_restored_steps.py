@@ -37,10 +37,7 @@ from rescind._core.protocol._saga_activities import (
     MarkStuckInput,
 )
 from rescind._core.protocol._states import RecordState
-from rescind._core.temporal_reads._history_call import (
-    HistoryCall,
-    Role,
-)
+from rescind._core.temporal_reads._history_call import HistoryCall, Role
 from rescind._core.temporal_reads._run_events import root_failure_message
 
 

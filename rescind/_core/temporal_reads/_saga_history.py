@@ -43,10 +43,7 @@ from rescind._core.protocol._payloads import (
     parse_origin,
 )
 from rescind._core.protocol._saga_activities import DECLARE_PIVOT_ACTIVITY, SEAL_ACTIVITY, SEAL_ACTIVITY_NAME
-from rescind._core.temporal_reads._call_decoder import (
-    decode_input,
-    is_of_step,
-)
+from rescind._core.temporal_reads._call_decoder import decode_input, is_of_step
 from rescind._core.temporal_reads._completed_steps import CompletionEvents
 from rescind._core.temporal_reads._run_events import ActivityEvents, read_parent_saga
 from rescind._core.temporal_reads._workflow_status import describe_owner_workflow
