@@ -54,17 +54,22 @@ def _run_to_exit_code(program: typer.Typer | Coroutine[Any, Any, int]) -> int:
         typer.main.get_command(program)()
     except SystemExit as system_exit:
         return system_exit.code if isinstance(system_exit.code, int) else ExitCode.DONE
-    except Stopped as stopped:
-        message = str(stopped).replace("\n\t", " ")  # libpq indents its hints with a tab
+    except BaseException as error:  # noqa: BLE001  (top-level handler)
+        return report_error(error, is_command=is_command)
+    return ExitCode.DONE
+
+
+def report_error(error: BaseException, *, is_command: bool) -> ExitCode:
+    """Print the error that has ended a command or a script, and return its exit code."""
+    if isinstance(error, Stopped):
+        message = str(error).replace("\n\t", " ")  # libpq indents its hints with a tab
         typer.echo(escape_control_characters(message), err=True)
-        return stopped.code
-    except KeyboardInterrupt:
+        return error.code
+    if isinstance(error, KeyboardInterrupt):
         if not is_command:
             typer.echo(f"Interrupted. {_STILL_RUNNING_MESSAGE}", err=True)
         return ExitCode.INTERRUPTED
-    except BaseException as error:  # noqa: BLE001  (top-level handler)
-        return _report_unhandled_error(error, is_command=is_command)
-    return ExitCode.DONE
+    return _report_unhandled_error(error, is_command=is_command)
 
 
 def _report_unhandled_error(error: BaseException, *, is_command: bool) -> ExitCode:

@@ -1,13 +1,11 @@
 """The `replay` command, which finds the workflows that new code would stall."""
 
 import asyncio
-import importlib.util
 import json
 import sys
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import redirect_stdout
 from dataclasses import asdict, dataclass, field
-from pathlib import Path
 from typing import Annotated, NoReturn
 
 import typer
@@ -25,10 +23,10 @@ from rescind._operator._cases import format_count, get_namespace_id, list_cases
 from rescind._operator._connection import find_unpolled_task_types
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import open_ledger
-from rescind.cli._exit import leave
+from rescind.cli._exit import leave, report_error
 from rescind.cli._options import HelpPanel, JsonOption, print_json
 from rescind.cli._terminal import Text
-from rescind.cli._worker_capture import CapturedWorker, WorkerCapture
+from rescind.cli._worker_capture import CapturedWorker, WorkerCapture, prepare_program
 
 _PROGRESS_LINE_INTERVAL = 100
 """Without a terminal, a line reports the progress after each such number of workflows."""
@@ -63,12 +61,12 @@ def add_replay_command(app: typer.Typer, ledger: Callable[[], str | None]) -> No
         worker that exists by then replays the running workflows of its task queue, and
         the stopped ones that an operator may still resume. Exits with 3 if any would break.
         """
-        _require_program(program)
+        run_program = prepare_program(program, arguments or ())
         run = _Replay(ledger(), as_json=as_json)
         capture = WorkerCapture(task_queues or (), run.replay_and_exit)
         try:
             with redirect_stdout(sys.stderr):  # the standard output is for the result
-                capture.run(program, arguments or ())
+                capture.run(run_program)
         except SystemExit as stop:
             if isinstance(stop.code, str):
                 typer.echo(stop.code, err=True)
@@ -76,19 +74,6 @@ def add_replay_command(app: typer.Typer, ledger: Callable[[], str | None]) -> No
         raise Stopped(
             f"{program} ended before it had started a worker for the workflows. Nothing was replayed.{found} Name the "
             "program that runs your worker, with the arguments that it needs.",
-            ExitCode.BAD_INPUT,
-        )
-
-
-def _require_program(program: str) -> None:
-    if Path(program).is_file():
-        return
-    sys.path.insert(0, str(Path.cwd()))
-    is_name = all(part.isidentifier() for part in program.split("."))
-    if program.endswith(".py") or not (is_name and importlib.util.find_spec(program.partition(".")[0])):
-        raise Stopped(
-            f"{program} is neither a file nor a module. Nothing was replayed. Name the program that runs your worker, "
-            "as in `rescind replay worker.py`.",
             ExitCode.BAD_INPUT,
         )
 
@@ -122,19 +107,15 @@ class _Replay:
         """Replay, and end the process. An exception could be caught by the program, which would then go on."""
         try:
             code = await self._replay_all(workers)
-        except Stopped as stopped:
-            self._notes.print(Text(str(stopped)))
-            code = stopped.code
         except RPCError as error:
             self._notes.print(
                 Text(f"The replay is incomplete, because Temporal failed: {error}. Run it again.")
             )
             code = ExitCode.UNREACHABLE
-        except KeyboardInterrupt, asyncio.CancelledError:
+        except asyncio.CancelledError:
             code = ExitCode.INTERRUPTED
-        except Exception:  # noqa: BLE001  (see the docstring)
-            self._notes.print_exception()
-            code = ExitCode.OUR_BUG
+        except (Exception, KeyboardInterrupt) as error:  # noqa: BLE001  (see the docstring)
+            code = report_error(error, is_command=True)
         self._stdout.flush()
         leave(code)
 

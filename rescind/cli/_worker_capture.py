@@ -5,11 +5,13 @@ methods that start a `Worker` are replaced, and no worker ever polls.
 """
 
 import asyncio
+import importlib.util
 import runpy
 import sys
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
 from unittest import mock
@@ -24,7 +26,27 @@ from temporalio.worker import (
     WorkflowReplayResult,
 )
 
+from rescind._operator._errors import ExitCode, Stopped
+
 type _Results = AbstractAsyncContextManager[AsyncIterator[WorkflowReplayResult]]
+
+
+def prepare_program(program: str, arguments: Sequence[str]) -> Callable[[], object]:
+    """Set `sys.argv` and `sys.path` as `python` would for a file or a module, and return the function that runs it."""
+    sys.argv = [program, *arguments]
+    if Path(program).is_file():
+        sys.path.insert(0, str(Path(program).resolve().parent))
+        return partial(runpy.run_path, program, run_name="__main__")
+
+    sys.path.insert(0, str(Path.cwd()))
+    is_name = all(part.isidentifier() for part in program.split("."))
+    if program.endswith(".py") or not (is_name and importlib.util.find_spec(program.partition(".")[0])):
+        raise Stopped(
+            f"{program} is neither a file nor a module. Nothing was replayed. Name the program that runs your worker, "
+            "as in `rescind replay worker.py`.",
+            ExitCode.BAD_INPUT,
+        )
+    return partial(runpy.run_module, program, run_name="__main__", alter_sys=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,8 +96,8 @@ class WorkerCapture:
         self._take_over = take_over
         self._has_taken_over = False
 
-    def run(self, program: str, arguments: Sequence[str]) -> None:
-        """Run a file or a module as `python` would. This returns only if the program ends before `take_over`."""
+    def run(self, run_program: Callable[[], object]) -> None:
+        """Run the program. This returns only if the program ends before `take_over`."""
         create_worker: Callable[..., None] = vars(Worker)["__init__"]
 
         def create(worker: Worker, *args: Any, plugins: Sequence[Plugin] = (), **options: Any) -> None:
@@ -94,14 +116,8 @@ class WorkerCapture:
             await self._take_over_if_complete()
             await asyncio.Event().wait()  # another task may yet create the missing workers
 
-        is_file = Path(program).is_file()
-        sys.argv = [program, *arguments]
-        sys.path.insert(0, str(Path(program).resolve().parent if is_file else Path.cwd()))
         with mock.patch.multiple(Worker, __init__=create, __aenter__=enter, __aexit__=leave, run=run):
-            if is_file:
-                runpy.run_path(program, run_name="__main__")
-            else:
-                runpy.run_module(program, run_name="__main__", alter_sys=True)
+            run_program()
 
     async def _take_over_if_complete(self) -> None:
         if self._has_taken_over:
