@@ -2,11 +2,13 @@
 
 import asyncio
 import json
+import os
+import re
 import sys
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import redirect_stdout
+from collections.abc import AsyncIterator, Callable, Generator, Sequence
+from contextlib import contextmanager, redirect_stdout
 from dataclasses import asdict, dataclass, field
-from typing import Annotated, NoReturn
+from typing import Annotated, NoReturn, TextIO
 
 import typer
 from rich.console import Console
@@ -30,6 +32,9 @@ from rescind.cli._worker_capture import CapturedWorker, WorkerCapture, prepare_p
 
 _PROGRESS_LINE_INTERVAL = 100
 """Without a terminal, a line reports the progress after each such number of workflows."""
+
+_FAILURE_DUMP = re.compile(r'Failure \{ failure: Some\(Failure \{ message: "((?:[^"\\]|\\.)*).*', re.DOTALL)
+"""The Rust structure in which Temporal's core quotes a failure. Only its message is of use."""
 
 
 def add_replay_command(app: typer.Typer, ledger: Callable[[], str | None]) -> None:
@@ -62,20 +67,36 @@ def add_replay_command(app: typer.Typer, ledger: Callable[[], str | None]) -> No
         the stopped ones that an operator may still resume. Exits with 3 if any would break.
         """
         run_program = prepare_program(program, arguments or ())
-        run = _Replay(ledger(), as_json=as_json)
-        capture = WorkerCapture(task_queues or (), run.replay_and_exit)
-        try:
-            with redirect_stdout(sys.stderr):  # the standard output is for the result
+        with _reserve_stdout() as stdout:
+            run = _Replay(ledger(), stdout, as_json=as_json)
+            capture = WorkerCapture(task_queues or (), run.replay_and_exit)
+            try:
                 capture.run(run_program)
-        except SystemExit as stop:
-            if isinstance(stop.code, str):
-                typer.echo(stop.code, err=True)
+            except SystemExit as stop:
+                if isinstance(stop.code, str):
+                    typer.echo(stop.code, err=True)
         found = f" It created workers for: {', '.join(capture.workers)}." if capture.workers else ""
         raise Stopped(
             f"{program} ended before it had started a worker for the workflows. Nothing was replayed.{found} Name the "
             "program that runs your worker, with the arguments that it needs.",
             ExitCode.BAD_INPUT,
         )
+
+
+@contextmanager
+def _reserve_stdout() -> Generator[TextIO]:
+    """Yield the standard output for the result, and send everything else that is written to it to standard error.
+
+    Temporal's core logs each broken workflow directly to the file descriptor, so replacing `sys.stdout` is not enough.
+    """
+    descriptor = sys.stdout.fileno()
+    with os.fdopen(os.dup(descriptor), "w", encoding=sys.stdout.encoding, errors="replace") as reserved:
+        os.dup2(sys.stderr.fileno(), descriptor)
+        try:
+            with redirect_stdout(sys.stderr):
+                yield reserved
+        finally:
+            os.dup2(reserved.fileno(), descriptor)
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,11 +117,11 @@ class _QueueResult:
 class _Replay:
     """One run of the command. It takes place inside the program's event loop, where the workers' clients live."""
 
-    def __init__(self, dsn: str | None, *, as_json: bool) -> None:
+    def __init__(self, dsn: str | None, stdout: TextIO, *, as_json: bool) -> None:
         self._dsn = dsn
         self._as_json = as_json
-        self._stdout = sys.stdout
-        self._output = Console(file=sys.stdout, soft_wrap=True, quiet=as_json)
+        self._stdout = stdout
+        self._output = Console(file=stdout, soft_wrap=True, quiet=as_json)
         self._notes = Console(stderr=True, soft_wrap=True)
 
     async def replay_and_exit(self, workers: Sequence[CapturedWorker]) -> NoReturn:
@@ -158,7 +179,8 @@ class _Replay:
         return result
 
     def _note_broken(self, result: _QueueResult, history: WorkflowHistory, failure: Exception) -> None:
-        broken = _BrokenWorkflow(history.workflow_id, history.run_id, get_cause_message(failure))
+        error = _FAILURE_DUMP.sub(r"\1", get_cause_message(failure))
+        broken = _BrokenWorkflow(history.workflow_id, history.run_id, error)
         result.broken.append(broken)
         self._output.print(Text(f"{broken.workflow_id} does not replay: {broken.error}"))
 

@@ -6,8 +6,11 @@ methods that start a `Worker` are replaced, and no worker ever polls.
 
 import asyncio
 import importlib.util
+import os
 import runpy
+import signal
 import sys
+import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
@@ -16,6 +19,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 from unittest import mock
 
+import typer
 from temporalio.client import WorkflowHistory
 from temporalio.plugin import SimplePlugin
 from temporalio.worker import (
@@ -29,6 +33,8 @@ from temporalio.worker import (
 from rescind._operator._errors import ExitCode, Stopped
 
 type _Results = AbstractAsyncContextManager[AsyncIterator[WorkflowReplayResult]]
+
+_EXIT_PROCESS = os._exit
 
 
 def prepare_program(program: str, arguments: Sequence[str]) -> Callable[[], object]:
@@ -95,6 +101,7 @@ class WorkerCapture:
         self._task_queues = task_queues
         self._take_over = take_over
         self._has_taken_over = False
+        self._process_id = os.getpid()
 
     def run(self, run_program: Callable[[], object]) -> None:
         """Run the program. This returns only if the program ends before `take_over`."""
@@ -116,15 +123,39 @@ class WorkerCapture:
             await self._take_over_if_complete()
             await asyncio.Event().wait()  # another task may yet create the missing workers
 
-        with mock.patch.multiple(Worker, __init__=create, __aenter__=enter, __aexit__=leave, run=run):
+        with (
+            mock.patch.multiple(Worker, __init__=create, __aenter__=enter, __aexit__=leave, run=run),
+            mock.patch("os._exit", self._exit_process),
+        ):
             run_program()
+
+    def _exit_process(self, status: int) -> NoReturn:
+        """Keep the program's own success from passing for the replay's. `rescind.cli.run` ends with `os._exit`."""
+        is_fork = os.getpid() != self._process_id
+        if status or is_fork or self._has_taken_over:
+            _EXIT_PROCESS(status)
+        raise SystemExit
 
     async def _take_over_if_complete(self) -> None:
         if self._has_taken_over:
             await asyncio.Event().wait()  # this task must not go on as if its worker were running
-        if self.workers.keys() >= set(self._task_queues):
-            self._has_taken_over = True
-            await self._take_over([self.workers[queue] for queue in self._task_queues or self.workers])
+        _restore_signal_handlers()
+        if missing := [queue for queue in self._task_queues if queue not in self.workers]:
+            typer.echo(
+                f"Waiting for the program to create a worker with workflows for: {', '.join(missing)}. So far it has "
+                f"created workers for: {', '.join(self.workers) or 'none'}.",
+                err=True,
+            )
+            return
+        self._has_taken_over = True
+        await self._take_over([self.workers[queue] for queue in self._task_queues or self.workers])
+
+
+def _restore_signal_handlers() -> None:
+    """Let a signal end the replay. The program's handlers would wait for the shutdown of a worker that never ran."""
+    if threading.current_thread() is threading.main_thread():
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
 class _RunContext(SimplePlugin):

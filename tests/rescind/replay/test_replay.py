@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+import signal
 import subprocess
 import sys
 from dataclasses import dataclass
@@ -30,8 +31,24 @@ async def refund() -> None: ...
 @activity.defn
 async def ship() -> None: ...
 
-undoable(charge, undo=refund, idempotent=True, undo_idempotent=True, creates=True)
+CHARGE = undoable(charge, undo=refund, idempotent=True, undo_idempotent=True, creates=True)
 undoable(ship, undo=None, risk=Risk.HIGH, idempotent=True)
+"""
+SERVED = """
+from rescind import RescindPlugin
+from rescind.cli import connect, run, serve
+from worker import Order
+
+async def main():
+    return await serve(await connect(plugins=[RescindPlugin()]), [Order], task_queue="orders")
+
+run(main())
+"""
+SCRIPT = """
+import asyncio
+from rescind.cli import run
+
+run(asyncio.sleep(0, result=0))
 """
 HERE = Path(__file__).parent
 
@@ -106,8 +123,52 @@ def test_edit_breaks_the_workflows_of_each_named_queue(shop):
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("program", ["steps.py", "missing.py", "missing"])
+async def test_agent_replays_with_the_plugin_of_its_framework(shop):
+    shutil.copy(HERE / "agent_worker.py.txt", shop.folder / "worker.py")
+    address, namespace = shop.environment["TEMPORAL_ADDRESS"], shop.environment["TEMPORAL_NAMESPACE"]
+    client = await Client.connect(address, namespace=namespace)
+    with kill_on_exit(start([sys.executable, "worker.py"], shop.environment, cwd=shop.folder)) as worker:
+        read_until(worker, "'assistant'")
+        handle = await client.start_workflow("Assistant", id="agent", task_queue="assistant")
+        await handle.execute_update("wait")
+
+    async def is_listed():
+        return (await client.count_workflows("WorkflowType = 'Assistant'")).count == 1
+
+    await until(is_listed)
+    unchanged = shop.replay("--json", "worker.py")
+    assert unchanged.returncode == ExitCode.DONE, unchanged.stderr
+    assert json.loads(unchanged.stdout)[0]["replayed"] == 1
+
+    shop.add_timer()
+    edited = shop.replay("--json", "worker.py")
+    assert edited.returncode == ExitCode.NOT_CLEAN, edited.stderr
+    assert [broken["workflow_id"] for broken in json.loads(edited.stdout)[0]["broken"]] == ["agent"]
+
+
+@pytest.mark.ci
+def test_json_of_a_broken_workflow_has_no_log_and_no_dump(shop):
+    shop.add_timer()
+    (result,) = json.loads(shop.replay("--json", "worker.py", "orders").stdout)
+    (broken,) = result["broken"]
+    assert ("TMPRL1100" in broken["error"], "Some(" in broken["error"]) == (True, False)
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, -signal.SIGTERM)])
+def test_wait_for_a_missing_queue_is_visible_and_can_be_stopped(shop, number, code):
+    (shop.folder / "served.py").write_text(SERVED)
+    command = [sys.executable, "-m", "rescind", "replay", "--task-queue=ordres", "served.py"]
+    with kill_on_exit(start(command, shop.environment, cwd=shop.folder)) as replay:
+        read_until(replay, "ordres")
+        replay.send_signal(number)
+        assert replay.wait() == code
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("program", ["steps.py", "script.py", "missing.py", "missing"])
 def test_program_without_a_worker_is_no_success(shop, program):
+    (shop.folder / "script.py").write_text(SCRIPT)
     assert shop.replay(program).returncode == ExitCode.BAD_INPUT
 
 
