@@ -9,6 +9,7 @@ from rescind._core.contract._tool import AnyTool
 _NARROW_UNDO = "make the compensation remove only what its own call wrote"
 _RAISE = "Check the response's status, as with `raise_for_status()`, and let the error propagate"
 _SEARCH_BY_KEY = "make the lookup search by the idempotency key"
+_WAIT_LONGER = "If the provider only needs longer, raise `verify_within` and `patience`"
 
 
 def is_idempotent(tool: AnyTool) -> bool:
@@ -134,6 +135,14 @@ def explain_undeclared_write() -> str:
     )
 
 
+def explain_ignored_step_failure() -> str:
+    """Advise on a workflow that completed without the effect of a step that had failed."""
+    return (
+        "The workflow completed although this step failed. Let the step's error end the workflow's saga. If the "
+        "workflow may complete without the step, list it in `optional=`"
+    )
+
+
 def explain_awaited_approval() -> str:
     """Advise on a run without faults that waits for the approval of a step."""
     return (
@@ -167,8 +176,14 @@ def explain_unrepeated_undo(tool: AnyTool | None) -> str:
     return get_step_kind(tool).note_exclusions(tool, advice) if tool else advice
 
 
-def explain_ineffective_undo() -> str:
+def explain_ineffective_undo(tool: AnyTool | None) -> str:
     """Advise on a compensation that returned, and left its step's effect or a part of it."""
+    if tool and has_state(tool):  # a difference that `state` shows would have alerted an operator
+        return (
+            "The compensation returned, but this remains, and `state` does not show it. Make `state` return all that "
+            "the call overwrites, as it is stored and without a default for an unset value, and make the compensation "
+            "restore that. If this is only history, leave it out of `world`"
+        )
     return (
         "The compensation returned, but this remains. Make it undo all of the call's work, check its response, and "
         "send its own idempotency key instead of the call's. If this is only history, leave it out of `world`"
@@ -196,18 +211,29 @@ def explain_broken_undo(step: str, error: str) -> str:
     return f"The undo of {step} does not succeed: {first_line}"
 
 
-def explain_unconfirmed_undo(step: str, error: str, *, is_idle: bool) -> str:
-    """Advise on a compensation whose lookup still finds the effect. `is_idle` means that it changed nothing."""
-    slow = "If the provider only needs longer, raise `verify_within` and `patience`"
-    if is_idle:
-        return (
-            f"The compensation of {step} returned, but changed nothing, so the lookup rightly still finds the effect. "
-            "Make it undo the call's work, check its response, and send its own idempotency key instead of the "
-            f"call's. {slow}"
-        )
+def explain_idle_undo(step: str) -> str:
+    """Advise on a compensation that changed nothing, and whose lookup still finds the effect."""
+    return (
+        f"The compensation of {step} returned, but changed nothing, so the lookup rightly still finds the effect. "
+        "Make it undo the call's work, check its response, and send its own idempotency key instead of the "
+        f"call's. {_WAIT_LONGER}"
+    )
+
+
+def explain_partial_undo(step: str) -> str:
+    """Advise on a compensation that left some of its step's changes, and whose lookup still finds the effect."""
+    return (
+        f"The compensation of {step} returned, but did not restore the earlier state, and the lookup still finds the "
+        "effect. Make it undo all of the call's work. If what remains is only history, leave it out of `world`, and "
+        f"let the lookup return None for an effect that was undone. {_WAIT_LONGER}"
+    )
+
+
+def explain_unconfirmed_undo(step: str, error: str) -> str:
+    """Advise on a lookup that still finds the effect, although no change of its step is known to remain."""
     return (
         f"{explain_broken_undo(step, error)}. Make the lookup return None for an effect that was undone, such as a "
-        f"refunded payment, and check that the compensation undoes all of it. {slow}"
+        f"refunded payment, and check that the compensation undoes all of it. {_WAIT_LONGER}"
     )
 
 

@@ -21,6 +21,7 @@ class UndoHistory:
         seconds: For each of those that was then left to an operator, the time since its first attempt began.
         succeeded: Those that have undone an effect.
         effective: Those during which the external state has changed, among the steps that have changed it too.
+        unreverted: The steps that have made a change which no undo has reverted.
     """
 
     def __init__(self) -> None:
@@ -28,6 +29,7 @@ class UndoHistory:
         self.seconds = dict[str, float]()
         self.succeeded = set[str]()
         self.effective = set[str]()
+        self.unreverted = set[str]()
         self._started = dict[str, float]()
         self._is_closed = False
 
@@ -63,8 +65,11 @@ class UndoHistory:
         step = undo.removeprefix(UNDO_PREFIX)
         if not error.startswith(UNCONFIRMED_UNDO_PREFIX):
             return _advice.explain_broken_undo(step, error)
-        is_idle = step in self.effective and undo not in self.effective
-        return _advice.explain_unconfirmed_undo(step, error, is_idle=is_idle)
+        if step in self.effective and undo not in self.effective:
+            return _advice.explain_idle_undo(step)
+        if step in self.unreverted:
+            return _advice.explain_partial_undo(step)
+        return _advice.explain_unconfirmed_undo(step, error)
 
 
 def _is_own_failure(error: ApplicationError) -> bool:

@@ -34,7 +34,7 @@ from rescind.testing.saga._names import INJECTED_PREFIX, UNDO_PREFIX
 from rescind.testing.saga._patience import Patience
 from rescind.testing.saga._progress import Progress
 from rescind.testing.saga._results import TIMEOUT_ADVICE, Point, RunVerdict, SagaCheck, SagaNotTried
-from rescind.testing.saga._run_evaluator import FaultRunEvaluator, find_change_causes
+from rescind.testing.saga._run_evaluator import FaultRunEvaluator, find_change_causes, find_ineffective_undos
 from rescind.testing.saga._runner import (
     FaultRunner,
     OperatorCallback,
@@ -189,6 +189,7 @@ async def check_saga(
                 explorer.forward_steps,
                 explorer.compensations,
                 find_change_causes([baseline, *runs]),
+                find_ineffective_undos(runs),
                 allowed.union(*(run.injector.add_call_names(allowed) for run in (baseline, *runs))),
                 _to_step_names(optional),
                 told,

@@ -555,6 +555,7 @@ class FaultInjector:
             for change in diff_snapshots(self._last_snapshot, current):
                 self._attribute_change(change, running)
                 self.undos.effective.update(running)
+            self.undos.unreverted = {steps[0] for _, steps in self.list_changes() if len(steps) == 1}
             if self._made.intersection(self._last_snapshot - current):
                 self._reverting.update(running)
             self._made.update(current - self._last_snapshot)

@@ -127,7 +127,8 @@ class FurtherRuns:
                 fault=fault,
                 found=verdict,
                 why="the completed saga was then undone",
-                advice=f"{step}: {_advice.explain_wrong_recovered_result()}",
+                advice=self.evaluator.advise_on_known_undo(step, result)
+                or f"{step}: {_advice.explain_wrong_recovered_result()}",
             )
             for key, fault in plan.items()
             if key in result.injector.reached and (step := result.injector.steps[key])

@@ -82,6 +82,21 @@ def find_change_causes(runs: Iterable[RunResult]) -> dict[str, set[str]]:
     return causes
 
 
+def find_ineffective_undos(runs: Iterable[RunResult]) -> set[str]:
+    """Return the steps whose undo left a change of their own, in a run that only failed other steps or had no fault."""
+    steps = set[str]()
+    for run in runs:
+        plan = run.injector.plan
+        if run.repeats or run.has_timed_out or not set(plan.values()) <= {Fault.FAILS}:
+            continue
+        undone = run.sagas.undone_steps.difference(map(run.injector.steps.get, plan))
+        for change in run.changes:
+            makers = {step.removeprefix(UNDO_PREFIX) for step in change.whose}
+            if len(makers) == 1:
+                steps |= makers & undone
+    return steps
+
+
 def _find_kept_steps(result: RunResult, *, is_completed: bool) -> set[str]:
     """Return the steps whose effects rightly remain, although the workflow failed or a saga was undone.
 
@@ -114,6 +129,7 @@ class FaultRunEvaluator:
         forward_steps: The steps of those paths.
         compensations: The steps that rolled those paths back.
         causes: The result of `find_change_causes`.
+        ineffective_undos: The result of `find_ineffective_undos`.
         leftovers: Steps whose effects may remain.
         optional: Steps whose effects may be missing from a completed run.
         is_reported: Returns whether the application itself reported a run's remaining effects.
@@ -125,6 +141,7 @@ class FaultRunEvaluator:
     forward_steps: Collection[str]
     compensations: Collection[str]
     causes: Mapping[str, set[str]]
+    ineffective_undos: Collection[str]
     leftovers: Collection[str]
     optional: Collection[str]
     is_reported: Callable[[Point], bool] | None
@@ -167,6 +184,8 @@ class FaultRunEvaluator:
                 compensations=self.compensations,
                 leftovers=self.leftovers,
             )
+            if verdict in (RunVerdict.SILENT, RunVerdict.LOST_WORK):
+                advice = self._advise_on_ineffective_undo(result, self.ineffective_undos) or advice
         else:
             # The last fault is the one under test. Earlier ones only lead the run to its step.
             is_step_faulted = Fault.HTTP_ERROR in plan.values() or not result.undone_after_commit
@@ -294,11 +313,21 @@ class FaultRunEvaluator:
         if verdict not in _WRONG_STATE_VERDICTS:
             return ""
         advice = self._advise_on_faulted_step(result, faulted) if faulted else ""
-        return advice or self._advise_on_undeclared_write(result) or self._advise_on_ineffective_undo(result)
+        advice = advice or self._advise_on_undeclared_write(result)
+        return advice or self._advise_on_ineffective_undo(result, result.sagas.undone_steps)
+
+    def advise_on_known_undo(self, step: str, result: RunResult) -> str:
+        """Blame a faulted step's undo, and not the fault, if that undo also leaves a change without any fault."""
+        step = step.removeprefix(UNDO_PREFIX)
+        return self._advise_on_ineffective_undo(result, [step]) if step in self.ineffective_undos else ""
 
     def _advise_on_faulted_step(self, result: RunResult, faulted: ActivityKey) -> str:
         run = result.injector
         step = self._get_step_name(result, faulted)
+        if advice := self.advise_on_known_undo(step, result):
+            return advice
+        if run.plan[faulted] is Fault.FAILS and self._has_completed_without(step, result):
+            return f"{step}: {_advice.explain_ignored_step_failure()}"
         if run.plan[faulted] is Fault.PENDING:
             return f"{step}: {_advice.explain_pending_effect()}"
         if run.plan[faulted] is Fault.LOST_ONCE and step.startswith(UNDO_PREFIX):
@@ -321,6 +350,15 @@ class FaultRunEvaluator:
         explain = _advice.explain_missed_effect if is_absent and tool.lookup else _advice.explain_duplicate
         return f"{step}: {explain(tool)}"
 
+    def _has_completed_without(self, step: str, result: RunResult) -> bool:
+        """Return whether the workflow completed without a step's effect, and did nothing in its place."""
+        if result.outcome.status is not WorkflowExecutionStatus.COMPLETED or result.sagas.is_any_undone:
+            return False
+        closest = min(self.compare_with_paths(result), key=len)
+        if closest.unexpected or step in self.optional:
+            return False
+        return any(self.is_caused_only_by(change, [step]) for change in closest.missing)
+
     def _advise_on_undeclared_write(self, result: RunResult) -> str:
         """Name the ordinary activities whose changes have outlasted a rollback."""
         run = result.injector
@@ -337,12 +375,13 @@ class FaultRunEvaluator:
         ]
         return f"{', '.join(undeclared)}: {_advice.explain_undeclared_write()}" if undeclared else ""
 
-    def _advise_on_ineffective_undo(self, result: RunResult) -> str:
-        """Name a step that counts as undone by its compensation, although a change of its own remains."""
-        for step in sorted(result.sagas.undone_steps.difference(self.leftovers)):
+    def _advise_on_ineffective_undo(self, result: RunResult, steps: Collection[str]) -> str:
+        """Name one of the steps that counts as undone by its compensation, although a change of its own remains."""
+        for step in sorted(result.sagas.undone_steps.intersection(steps).difference(self.leftovers)):
             was_compensated = UNDO_PREFIX + step in result.injector.steps.values()
             if was_compensated and any(self.is_caused_only_by(change, [step]) for change in result.changes):
-                return f"{UNDO_PREFIX}{step}: {_advice.explain_ineffective_undo()}"
+                tool = result.injector.tools.get(step)
+                return f"{UNDO_PREFIX}{step}: {_advice.explain_ineffective_undo(tool)}"
         return ""
 
     def _advise_on_unverified_undo(self, result: RunResult) -> str:

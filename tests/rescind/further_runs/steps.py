@@ -148,6 +148,11 @@ def restore_plan(account: str, previous: str) -> None:
     PLANS[account] = previous
 
 
+def pay_with_fee(account: str) -> str:
+    create(account, "fee", idempotency_key())
+    return create(account, "payment", f"{idempotency_key()}-payment")
+
+
 def declare(name, do, undo, lookup=None, **options):
     def run(account: str):
         return do(account)
@@ -210,6 +215,15 @@ declare(
 declare("removes_both", pay, remove_with_later, find)
 declare("false_decline", pay, remove, find, refused=["ConnectionError"])
 declare("idle_undo", pay, lambda: None, find, verify_within=timedelta(seconds=1))
+declare("partial_undo", pay_with_fee, remove, find, verify_within=timedelta(seconds=1))
+declare("unnoticed_fee", pay_with_fee, remove, creates=True)
+declare(
+    "lossy_state",
+    set_plan,
+    restore_plan,
+    restores="previous",
+    **SETTER | {"state": lambda account: PLANS[account].upper()},
+)
 
 
 @activity.defn(name="agent__further__model_request")

@@ -113,12 +113,22 @@ async def test_operator_despite_a_lookup_is_reported_with_the_cause(check, name,
         ("unsent_key", Fault.LOST_ONCE, "The call never reads"),
         in_ci("false_decline", Fault.LOST, "counted as a decline"),
         in_ci("idle_undo", Fault.REGRETTED, "returned, but changed nothing"),
+        in_ci("partial_undo", Fault.REGRETTED, "did not restore"),
     ],
 )
 async def test_advice_does_not_blame_a_correct_lookup(check, name, fault, blame):
     report = str(await check(name, faults=[fault]))
     assert blame in report
     assert "ake the lookup" not in report
+
+
+@pytest.mark.parametrize(
+    ("name", "blame"), [("lossy_state", "`state` does not show"), in_ci("unnoticed_fee", "but this remains")]
+)
+async def test_undo_that_fails_without_a_fault_is_blamed_in_every_run(check, name, blame):
+    report = await check(name, faults=[*AFTER_RETRY, Fault.CANCELLED, Fault.REPEATED])
+    assert f"undo of further_{name}" in {point.step for point in report.wrong}
+    assert all(blame in point.advice for point in report.wrong), str(report)
 
 
 async def test_each_result_is_reported_before_the_next_run_begins(check):

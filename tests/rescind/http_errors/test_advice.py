@@ -96,6 +96,13 @@ async def test_effect_that_outlasts_a_rollback_names_its_cause(check, name, fix)
     assert [(point.found, fix in point.advice) for point in report.wrong] == [(RunVerdict.SILENT, True)]
 
 
+async def test_workflow_that_ignores_a_failed_step_is_blamed(check):
+    report = await check("ship", "correct?", faults=[Fault.FAILS])
+    assert [(point.found, "optional=" in point.advice) for point in report.wrong] == [
+        (RunVerdict.DIFFERENT, True)
+    ], str(report)
+
+
 async def test_baseline_that_waits_for_approval_names_the_options(check, monkeypatch):
     """Each run times out as soon as it has asked for the approval."""
     asked = defaultdict(asyncio.Event)

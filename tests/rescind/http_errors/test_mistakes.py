@@ -79,6 +79,12 @@ async def test_tool_and_the_last_compensation_get_their_errors(check):
     ]
 
 
+@pytest.mark.ci
+async def test_duplicate_is_not_also_reported_as_a_wrong_result(check):
+    report = await check("client_retries", faults=[Fault.HTTP_ERROR, Fault.REGRETTED])
+    assert [point.found for point in report.wrong] == [DIFFERENT, DIFFERENT], str(report)
+
+
 async def test_undo_after_a_lost_response_shows_a_wrong_result(check):
     report = await check("retry_changes_result", faults=[Fault.HTTP_ERROR, Fault.REGRETTED])
     assert [(point.fault, point.found, point.ended) for point in report.wrong] == [

@@ -14,6 +14,9 @@ applies:
 The rule about the step's own effect leaves out what the workflow does after a real decline. For example, it ships
 without a gift card. The injected permanent failure never led there, because the step's classifier does not know it.
 
+The undo of a recovered call is also left out if the same failure has shown a mistake without that undo. A duplicate
+would remain after it, and be blamed on the call's result.
+
 One run fails although it ends with an alert: a compensation has returned after its write failed, and the lookup never
 confirmed the undo. Such a compensation is not retried, so every brief outage would need an operator.
 """
@@ -57,8 +60,9 @@ def judge_http_runs(runs: _HttpRuns, evaluator: FaultRunEvaluator) -> HttpFindin
     """Judge each planned run. One that was not made, or not finished, has no result."""
     findings = HttpFindings()
     suspects = list[str]()
+    exposing_faults = set[HttpFault]()
     for planned, result in runs:
-        if result is None or result.injector.http.record.request is None:
+        if result is None or result.injector.http.record.request is None or planned.fault in exposing_faults:
             findings.left_out += 1
             continue
         point = evaluator.evaluate_run(result)
@@ -67,7 +71,10 @@ def judge_http_runs(runs: _HttpRuns, evaluator: FaultRunEvaluator) -> HttpFindin
             point = replace(point, found=RunVerdict.SILENT, why="only the lookup noticed")
             findings.wrong.append(_explain_point(point, planned.fault, result, evaluator))
         elif point.found in _WRONG_STATE_VERDICTS and _shows_mistake(planned, result, runs, evaluator):
-            findings.wrong.append(_explain_point(point, planned.fault, result, evaluator))
+            point = _explain_point(point, planned.fault, result, evaluator)
+            advice = evaluator.advise_on_known_undo(planned.fault.step, result)
+            findings.wrong.append(replace(point, advice=advice or point.advice))
+            exposing_faults.add(planned.fault)
         elif point.is_right:
             findings.passed += 1
         else:
