@@ -12,14 +12,14 @@ from pydantic import JsonValue
 
 from rescind._core.contract._sentences import FAILED_WITH_PREFIX, LAST_ATTEMPT_PREFIX, LOOKUP_FAILED_PREFIX
 from rescind._core.contract._tool_names import format_tool_name
-from rescind._core.ledger._operator_calls import OpenEffect, UnresolvedReason
+from rescind._core.ledger._operator_calls import OpenEffect
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._search import SagaSearch
 from rescind._core.ledger._views import SagaView
+from rescind._core.protocol._cases import Case, classify_step, may_be_undone_already
 from rescind._core.protocol._payloads import has_lookup, parse_origin
 from rescind._core.protocol._remains import get_compensation_name
 from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState
-from rescind._core.reconciliation._payloads import may_be_undone_already
 from rescind._operator._bulk_run import BulkResult, BulkRun, BulkTarget
 from rescind._operator._cases import format_count
 from rescind._operator._connection import Server
@@ -51,10 +51,9 @@ class RetryTarget:
     @property
     def is_refused(self) -> bool:
         """Whether its undo was refused, and `includes_refused` therefore decides whether it is retried."""
-        effect = self.effect
-        is_final = effect.how is UnresolvedReason.FINAL
-        has_other_obstacle = effect.has_unknown_undo or effect.hold or effect.waits_for_pivot
-        return is_final and not (has_other_obstacle or effect.is_being_retried)
+        return classify_step(self.effect) is Case.REFUSED and not (
+            self.effect.hold or self.effect.is_being_retried
+        )
 
     @property
     def skipped_for(self) -> str | None:

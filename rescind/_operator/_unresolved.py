@@ -1,31 +1,21 @@
 """The decisions that suit an unresolved step, and whether one has settled it."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 from pydantic import JsonValue
 
-from rescind._core.ledger._operator_calls import OpenEffect, OpenSaga, UnresolvedReason
+from rescind._core.ledger._operator_calls import OpenEffect, OpenSaga
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._views import SagaView
+from rescind._core.protocol._cases import Case, classify_step
 from rescind._core.protocol._formatting import format_command
-from rescind._core.protocol._operator_input import ResultField, list_result_options
+from rescind._core.protocol._operator_input import ResultField, list_decision_options
 from rescind._core.protocol._payloads import has_lookup, parse_origin
 from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState
 from rescind._operator._errors import ExitCode, Stopped
 from rescind.parsing import Unreadable
 from rescind.parsing._document import parse_document
 from rescind.reconciliation import Action, Answer, OperatorInput
-
-_COMMANDS_BY_CAUSE: Mapping[UnresolvedReason, tuple[str, ...]] = {
-    UnresolvedReason.IN_DOUBT: ("confirm", "absent"),
-    UnresolvedReason.UNTRIED: ("resolve", "waive"),
-}
-_OPTIONS_TO_FILL_IN: Mapping[str, tuple[str, ...]] = {
-    "resolve": ("--note", "WHAT WAS DONE"),
-    "waive": ("--note", "REASON"),
-    "reopen": ("--note", "REASON"),
-    "hold": ("--for", "30m"),
-}
 
 
 def get_step_name(saga: OpenSaga, effect: OpenEffect) -> str:
@@ -40,47 +30,32 @@ def is_unrepeated(view: SagaView | None, step: str) -> bool:
     )
 
 
-def list_suggested_verbs(effect: OpenEffect) -> tuple[str, ...]:
-    """Return the decisions that suit the reason why a step is unresolved."""
-    verbs = _COMMANDS_BY_CAUSE.get(effect.how, ("retry", "resolve", "waive"))
-    if effect.hold:
-        return ("resolve", "waive")
-    is_correctable = effect.is_confirmed and "retry" in verbs
-    return ("confirm", *verbs) if is_correctable else verbs
-
-
 def suggest_commands(
-    saga: OpenSaga, effect: OpenEffect, command: str, *, preferred: str | None = None
+    saga: OpenSaga, effect: OpenEffect, command: str, *, preferred: Action | None = None
 ) -> list[str]:
-    """Return a command for each suggested decision, or only for the `preferred` one if it suits the step.
-
-    `hold` comes first, because a manual undo without it can race with a retry and refund twice.
-    """
+    """Return a command for each suggested decision, or only for the `preferred` one if it suits the step."""
     target = (strip_namespace(saga.id), get_step_name(saga, effect))
-    verbs = list_suggested_verbs(effect)
-    if "retry" in verbs and not effect.is_unrepeated:
-        verbs = ("hold", *verbs)
-    if effect.is_being_retried:  # no other decision is accepted until the attempt has ended
-        verbs = ("hold",)
-    elif preferred and (preferred in verbs or (preferred == "retry" and _can_repeat_lookup(effect))):
+    verbs = effect.guidance.decisions
+    if preferred is Action.RETRY and _can_repeat_lookup(effect):
+        verbs = (Action.RETRY,)
+    elif preferred and preferred in verbs:
         verbs = (preferred,)
     release = [format_command(command, "hold", *target, options=("--for", "0"))] if effect.hold else []
     return [*(format_step_command(command, verb, *target, effect.result_fields) for verb in verbs), *release]
 
 
 def _can_repeat_lookup(effect: OpenEffect) -> bool:
-    if effect.how is not UnresolvedReason.IN_DOUBT or effect.hold:
+    if effect.hold or effect.is_being_retried or classify_step(effect) is not Case.IN_DOUBT:
         return False
     origin = parse_origin(effect.origin)
     return origin is not None and has_lookup(origin.undo)
 
 
 def format_step_command(
-    command: str, verb: str, saga: str, step: str, result_fields: Sequence[ResultField] = ()
+    command: str, verb: Action, saga: str, step: str, result_fields: Sequence[ResultField] = ()
 ) -> str:
     """Return a decision's command with its required options. The operator replaces the words in capitals."""
-    options = list_result_options(result_fields) if verb == "confirm" else _OPTIONS_TO_FILL_IN.get(verb, ())
-    return format_command(command, verb, saga, step, options=options)
+    return format_command(command, verb, saga, step, options=list_decision_options(verb, result_fields))
 
 
 def parse_result_option(text: str | None) -> JsonValue:

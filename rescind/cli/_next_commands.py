@@ -7,7 +7,7 @@ from temporalio.service import RPCError
 from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
 from rescind._core.ledger._views import SagaExcerpt, SagaView
 from rescind._core.protocol._formatting import format_command
-from rescind._core.reconciliation._payloads import advise_on_step
+from rescind._core.reconciliation._advice import advise_on_step
 from rescind._core.temporal_reads._namespace import fetch_namespace_id
 from rescind._operator._connection import Server, ServerConnector
 from rescind._operator._errors import ExitCode, Stopped

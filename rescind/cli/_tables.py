@@ -15,7 +15,7 @@ from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._status import SagaStatus
 from rescind._core.protocol._system_workflows import format_undo_reason
 from rescind._core.protocol._wait_messages import is_wait_message
-from rescind._core.reconciliation._payloads import advise_on_step
+from rescind._core.reconciliation._advice import advise_on_step
 from rescind._core.recovery._preview_workflow import SagaUndoPreview, StepUndoPreview
 from rescind._operator._formatting import (
     UNDO_CAVEAT,
@@ -207,11 +207,7 @@ def render_report(
         for step in report.steps
         if step.state.is_unresolved or step.is_disputed or step in left or step.step in effects
     ]
-    causes = {
-        name: advise_on_step(unresolved, each).cause
-        for name, each in effects.items()
-        if unresolved and each.has_failed
-    }
+    causes = {name: each.guidance.label for name, each in effects.items() if each.has_failed}
     parts += [
         Text(""),
         render_steps(report, {**(remarks or {}), **{step.step: "" for step in left}}, causes),

@@ -17,7 +17,7 @@ from rescind._core.protocol._formatting import format_command, quote_text
 from rescind._core.protocol._pivot_advice import format_past_pivot
 from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._system_workflows import format_undo_reason
-from rescind._core.reconciliation._payloads import advise_on_step
+from rescind._core.reconciliation._advice import advise_on_step
 from rescind._core.recovery._claim_activity import format_duration
 from rescind._operator._cases import (
     CaseGroup,
@@ -142,7 +142,7 @@ class _Listing:
                 self._print_stall(console, stall)
                 continue
             problems = [
-                f"{get_step_name(saga, effect)} {advise_on_step(saga, effect).cause}: {effect.remains.error}"
+                f"{get_step_name(saga, effect)} {effect.guidance.label}: {effect.remains.error}"
                 for effect in saga.effects
             ]
             problem = " ".join("; ".join([*problems, *([stall.problem] if stall else [])]).split())

@@ -12,17 +12,17 @@ from pydantic_core import to_json
 from rescind._core.ledger._locks import LockEntry
 from rescind._core.ledger._operator_calls import OpenEffect, OpenSaga
 from rescind._core.ledger._results import OpenGate
+from rescind._core.protocol._guidance import get_guidance
 from rescind._core.protocol._operator_input import OperatorName, OperatorNote, ResultField
 from rescind._core.protocol._payloads import has_lookup, parse_origin
 from rescind._core.protocol._remains import get_compensation_name
 from rescind._core.protocol._states import RecordState
-from rescind._core.reconciliation._payloads import advise_on_step
+from rescind._core.reconciliation._advice import advise_on_step
 from rescind._core.recovery._preview_workflow import SagaUndoPreview
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._resume import ResumePreview
 from rescind._operator._unresolved import (
     get_step_name,
-    list_suggested_verbs,
     suggest_commands,
 )
 from rescind.approvals import Verdict
@@ -194,7 +194,7 @@ class UnresolvedCase:
     @property
     def cause(self) -> str:
         """Why the step is unresolved."""
-        return advise_on_step(self.saga, self.effect).cause
+        return self.effect.guidance.label
 
     @property
     def facts(self) -> list[tuple[str, str]]:
@@ -217,7 +217,7 @@ class UnresolvedCase:
                 if option.verb != "resume"
             ]
         is_in_doubt = self.effect.state is RecordState.IN_DOUBT and not self.effect.hold
-        verbs = list_suggested_verbs(self.effect)
+        verbs = get_guidance(self.effect).decisions  # also during a retry, for a form that comes back
         texts = _UNREPEATED_EXPLANATIONS if self.effect.is_unrepeated else _EXPLANATIONS
         if self.effect.state is RecordState.IN_DOUBT:
             texts = {**texts, Action.RETRY: _LOOK_UP_AGAIN if self.may_have_lookup else ""}

@@ -9,7 +9,8 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from activities.hotel_stays import BOOK_BLIND_STAY
 from rescind._core.contract._sentences import ADVICE_PREFIX
-from rescind._core.ledger._operator_calls import OpenEffect, OpenSaga, UnresolvedReason
+from rescind._core.ledger._operator_calls import OpenEffect, OpenSaga
+from rescind._core.protocol._cases import UnresolvedReason
 from rescind._core.protocol._operator_input import Hold, ResultField, format_hold_refusal
 from rescind._core.protocol._states import RecordState, SagaState
 from rescind._core.reconciliation._reconciler import _SAME_KEY_NOTE

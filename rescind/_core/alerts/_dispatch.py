@@ -56,7 +56,6 @@ from rescind._core.protocol._system_workflows import (
 from rescind._core.reconciliation._payloads import (
     ReconciliationStatus,
     UnresolvedStep,
-    format_unresolved_cause,
 )
 from rescind._core.saga._patches import Patch
 
@@ -300,14 +299,14 @@ def _build_group_key(status: ReconciliationStatus) -> str:
     first = min([*status.steps, *status.disputed], key=lambda step: step.since, default=None)
     if first is None:
         return "unfinished" if status.has_stopped else "resolved"
-    return f"{format_unresolved_cause(first).replace(' ', '-')}/{format_tool_name(first.tool)}"
+    return f"{first.guidance.label.replace(' ', '-')}/{format_tool_name(first.tool)}"
 
 
 def _to_alert_line(saga: str, status: ReconciliationStatus, step: UnresolvedStep) -> OpenLine:
     return OpenLine(
         step=step.step,
         summary=step.summary,
-        how=format_unresolved_cause(step),
+        how=step.guidance.label,
         since=step.since,
         known=_DOUBLED_TYPE.sub(r"\1", step.known),
         result=step.result,

@@ -33,27 +33,12 @@ from rescind._core.ledger._values import (
     encode_optional_jsonb,
     truncate_message,
 )
+from rescind._core.protocol._cases import UnresolvedReason
+from rescind._core.protocol._guidance import RETRY_IN_PROGRESS, Guidance, get_guidance
 from rescind._core.protocol._labels import SagaLabels
 from rescind._core.protocol._operator_input import Hold, Identity, ResultField, format_result_template
 from rescind._core.protocol._remains import Remains, describe_remains
 from rescind._core.protocol._states import OperatorAction, RecordState, SagaState
-
-
-class UnresolvedReason(StrEnum):
-    """Why an effect needs an operator.
-
-    `FINAL` means that the provider permanently rejected the undo or the lookup contradicted it. `UNTRIED` means that no
-    undo was attempted because the tool has no compensation or is not registered. `DISPUTED` means that an operator
-    resolved the step although the lookup still found its effect. `REOPENED` means that an operator withdrew a decision.
-    """
-
-    IN_DOUBT = "in_doubt"
-    CONFLICT = "conflict"
-    FINAL = "final"
-    FAILED = "failed"
-    UNTRIED = "untried"
-    DISPUTED = "disputed"
-    REOPENED = "reopened"
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,6 +103,11 @@ class OpenEffect:
     is_handed_over: bool = False
     has_unknown_undo: bool = False
     is_being_retried: bool = False
+
+    @property
+    def guidance(self) -> Guidance:
+        """What the commands and the console say about the effect."""
+        return RETRY_IN_PROGRESS if self.is_being_retried else get_guidance(self)
 
     @property
     def remains(self) -> Remains:

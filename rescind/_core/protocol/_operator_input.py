@@ -2,7 +2,7 @@
 
 import json
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Annotated, TypeAlias, cast
@@ -21,6 +21,34 @@ _MAX_STEP_NAME_CHARS = 2500  # no saga accepts a longer step name
 _MAX_REASON_CHARS = 10_000
 
 _UNSTORABLE_PATTERN = re.compile("[\0\ud800-\udfff]")
+
+
+class Action(StrEnum):
+    """An operator action on a step. Each value is the name of an Update."""
+
+    RETRY = "retry"
+    RESOLVE = "resolve"
+    WAIVE = "waive"
+    CONFIRM = "confirm"
+    ABSENT = "absent"
+    HOLD = "hold"
+    REOPEN = "reopen"
+    LOOK_UP = "look_up"
+
+    def needs_proof(self, *, is_disputed: bool) -> bool:
+        """Return whether an operator policy applies. A retry decides nothing, unless its step was closed.
+
+        `is_disputed` must be true for an unrepeated undo too.
+        """
+        return self is not Action.LOOK_UP and (self is not Action.RETRY or is_disputed)
+
+
+NOTE_PLACEHOLDERS: Mapping[Action, str] = {
+    Action.RESOLVE: "WHAT WAS DONE",
+    Action.WAIVE: "REASON",
+    Action.REOPEN: "REASON",
+}
+"""The actions that need a note, and the note in a suggested command, which the operator replaces."""
 
 
 def _replace_unstorable(value: object) -> object:
@@ -143,6 +171,15 @@ def returns_nothing(fields: Sequence[ResultField]) -> bool:
 def list_result_options(fields: Sequence[ResultField]) -> tuple[str, ...]:
     """Return the options of a suggested `confirm`."""
     return () if returns_nothing(fields) else ("--result", format_result_template(fields))
+
+
+def list_decision_options(action: Action, result_fields: Sequence[ResultField] = ()) -> Sequence[str]:
+    """Return the options that a decision's command needs. The operator replaces the words in capitals."""
+    if action is Action.CONFIRM:
+        return list_result_options(result_fields)
+    if action is Action.HOLD:
+        return ("--for", "30m")
+    return ("--note", NOTE_PLACEHOLDERS[action]) if action in NOTE_PLACEHOLDERS else ()
 
 
 def format_result_template(fields: Sequence[ResultField]) -> str:

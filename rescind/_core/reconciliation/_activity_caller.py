@@ -20,8 +20,8 @@ from rescind._core.alerts._dispatch import SEND_ALERT_ACTIVITY, SendAlertInput
 from rescind._core.alerts._models import Alert
 from rescind._core.contract._errors import TAKEN_OVER_FAILURE_TYPE, get_cause_message, get_failure_type
 from rescind._core.contract._models import Grade, Restoration
-from rescind._core.ledger._operator_calls import UnresolvedReason
-from rescind._core.protocol._operator_input import format_decision_summary
+from rescind._core.protocol._cases import UnresolvedReason
+from rescind._core.protocol._operator_input import Action, format_decision_summary
 from rescind._core.protocol._payloads import (
     ActivitySpec,
     LateLook,
@@ -41,7 +41,6 @@ from rescind._core.reconciliation._payloads import (
     CLOSE_RECONCILIATION_ACTIVITY,
     LIST_UNRESOLVED_ACTIVITY,
     OPERATOR_ACTION_ACTIVITY,
-    Action,
     HoldInput,
     OperatorActionInput,
     OperatorActionResult,

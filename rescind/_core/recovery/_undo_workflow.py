@@ -32,6 +32,7 @@ from rescind._core.contract._tool import Catalogue, Risk
 from rescind._core.ledger._recovery import EffectOutline
 from rescind._core.protocol._formatting import format_hashed_summary, mask_stored_request
 from rescind._core.protocol._keys import approval_digest, make_effect_key
+from rescind._core.protocol._operator_input import Action
 from rescind._core.protocol._payloads import UndoInput, parse_origin
 from rescind._core.protocol._report import (
     CompensationStatus,
@@ -50,7 +51,6 @@ from rescind._core.protocol._system_workflows import (
 )
 from rescind._core.reconciliation._payloads import (
     OPERATOR_ACTION_ACTIVITY,
-    Action,
     OperatorActionInput,
     OperatorInput,
 )

@@ -12,9 +12,10 @@ from psycopg.conninfo import make_conninfo
 from temporalio.client import WorkflowExecutionStatus
 from temporalio.testing import ActivityEnvironment
 
-from rescind._core.ledger._operator_calls import OpenEffect, UnresolvedReason
+from rescind._core.ledger._operator_calls import OpenEffect
 from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
 from rescind._core.ledger._results import EffectAddress
+from rescind._core.protocol._cases import UnresolvedReason
 from rescind._core.protocol._states import RecordState
 from rescind._core.worker._origin import build_origin
 from rescind._operator._formatting import format_headline

@@ -2,15 +2,11 @@
 
 from pydantic_core import to_json
 
-from rescind._core.ledger._operator_calls import UnresolvedReason
+from rescind._core.protocol._cases import UnresolvedReason
+from rescind._core.protocol._operator_input import Action
 from rescind._core.protocol._payloads import MAX_PAYLOAD_BYTES, UNKNOWN_TOOL_UNDO_SPEC
 from rescind._core.protocol._system_workflows import ReconciliationProgress
-from rescind._core.reconciliation._payloads import (
-    Action,
-    ReconciliationStatus,
-    UnresolvedStep,
-    parse_operator_action,
-)
+from rescind._core.reconciliation._payloads import ReconciliationStatus, UnresolvedStep, parse_operator_action
 
 
 def list_scheduled(*, is_reopened: bool = False, **status: bool) -> set[str]:

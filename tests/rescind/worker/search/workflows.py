@@ -21,6 +21,7 @@ from rescind._core.failover._ledger_calls import RestoredStep
 from rescind._core.ledger._recovery import Extent
 from rescind._core.ledger._results import EffectAddress, LedgerRefusal
 from rescind._core.protocol._keys import seal_digest
+from rescind._core.protocol._operator_input import Action
 from rescind._core.protocol._payloads import (
     UNKNOWN_TOOL_UNDO_SPEC,
     FailedAttempt,
@@ -32,7 +33,7 @@ from rescind._core.protocol._payloads import (
     build_undo_spec,
 )
 from rescind._core.reconciliation._activities import _OperatorActionHandler, _to_unresolved_step
-from rescind._core.reconciliation._payloads import Action, OperatorActionInput, OperatorInput, UnresolvedStep
+from rescind._core.reconciliation._payloads import OperatorActionInput, OperatorInput, UnresolvedStep
 from rescind._core.worker._attempt import start_activity_state
 from rescind._core.worker._forward import create_forward_activity
 from rescind._core.worker._origin import OriginHeaders
