@@ -180,7 +180,7 @@ def declare_setter(name: str, client: redis.Redis, *, stores_old_value: bool, **
         client.set(f"plan:{user}", old)
 
     if stores_old_value:
-        options |= {"lookup": find_plan, "lookup_by_key": False}
+        options |= {"lookup": find_plan, "lookup_by_key": False, "effect_id": lambda args, result: None}
     else:  # the compensation checks for conflicts itself, and accepts the old value
         options |= {"detect_conflicts": False, "undo_idempotent": True}
     undoable(
@@ -189,7 +189,6 @@ def declare_setter(name: str, client: redis.Redis, *, stores_old_value: bool, **
         idempotent=stores_old_value,
         acts_on=("plans/{user}",),
         lock=True,
-        effect_id=lambda args, result: None,
         **options,
     )
     return [set_plan, restore_plan]
