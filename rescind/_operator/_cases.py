@@ -6,7 +6,7 @@ import re
 import shlex
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Literal, TypeAlias
 
@@ -16,7 +16,9 @@ from temporalio.service import RPCError
 
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._search import SagaSearch
+from rescind._core.protocol._cases import Case
 from rescind._core.protocol._formatting import format_command
+from rescind._core.protocol._guidance import GUIDANCE
 from rescind._core.protocol._payloads import GENERIC_SETTLE_ACTIVITY
 from rescind._core.temporal_reads._namespace import fetch_namespace_id
 from rescind._operator._connection import ServerConnector
@@ -28,6 +30,7 @@ CaseKind: TypeAlias = Literal[
     "incomplete",
     "unfinished",
     "stuck",
+    "no_undo",
     "in_doubt",
     "held",
     "disputed",
@@ -41,8 +44,9 @@ _NAMES_TIMEOUT_SECONDS = 3.0
 _LABELS: dict[CaseKind, str] = {
     "failed": "failed past the pivot",
     "stuck": "undo stuck",
-    "in_doubt": "in doubt",
-    "unrepeated": "undo not repeated",
+    "no_undo": GUIDANCE[Case.NO_UNDO].label,
+    "in_doubt": GUIDANCE[Case.IN_DOUBT].label,
+    "unrepeated": GUIDANCE[Case.UNREPEATED].label,
     "stalled": "no progress",
     "approval": "waits for approval",
 }
@@ -59,7 +63,8 @@ class OpenCase:
     """Something that needs an operator. `step` is empty for a stall, and `tool` if none is at fault.
 
     `deadline` is when its wait or hold expires, and `started` is when its saga began. A step that `is_being_retried`
-    keeps the kind that it had before. `settle_activity` is recorded for a step in doubt.
+    keeps the kind that it had before. One that `is_untried` is stuck without any attempt to undo it. `settle_activity`
+    is recorded for a step in doubt.
     """
 
     saga: str
@@ -70,6 +75,7 @@ class OpenCase:
     deadline: datetime | None
     started: datetime
     is_being_retried: bool = False
+    is_untried: bool = False
     settle_activity: str | None = None
 
     @property
@@ -117,7 +123,11 @@ class CaseGroup:
 
 async def list_cases(ledger: Ledger) -> list[OpenCase]:
     """Return the open cases of all namespaces, oldest first."""
-    return await SagaSearch(ledger).list_cases(list[OpenCase])
+    cases = await SagaSearch(ledger).list_cases(list[OpenCase])
+    # The ledger does not return this kind itself, because the commands of 0.11.0 reject one that they do not know.
+    return [
+        replace(case, kind="no_undo") if case.kind == "stuck" and case.is_untried else case for case in cases
+    ]
 
 
 def group_cases(cases: Iterable[OpenCase]) -> list[CaseGroup]:

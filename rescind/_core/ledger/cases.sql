@@ -34,6 +34,8 @@ create or replace function list_cases() returns jsonb language sql stable as $$
                 (find_change(e, 'state')).at) as since,
             least(g.until, (current_hold(e) ->> 'until')::timestamptz) as deadline,
             retried.key is not null as is_being_retried,
+            case when (e).state = 'stuck' and (e).undo_try = 0 then (find_change(e, 'state')).event = 'give_up'
+                 else false end as is_untried,
             case when (e).state = 'in_doubt' then origin_of(e) #>> '{undo,settle}' end as settle_activity
         from listed left join retried_undo as retried on retried.key = (e).key left join lateral (
             select * from gate where key = (e).key offset 0) as g on g.state = 'waiting' and g.until > now()
@@ -41,19 +43,20 @@ create or replace function list_cases() returns jsonb language sql stable as $$
         select * from steps
         union all
         select saga, substr(key, length(saga) - strpos(saga, '/') + 2), coalesce(tool, shown ->> 'tool'), 'approval', asked, until,
-            false, null
+            false, false, null
         from pending_gates('') as g where (select is_failed(effect) from effect where key = g.key) is not true
         union all
         select saga, '',
             (select tool from effect where saga = stall.saga and state in ('intended', 'undoing') order by seq desc limit 1),
-            case kind when 'unfinished' then kind else 'stalled' end, since, null, false, null
+            case kind when 'unfinished' then kind else 'stalled' end, since, null, false, false, null
         from stall
         where saga = any (array(select saga from stall except select saga from steps where kind = 'unfinished'))
           and is_current_stall(stall))
     select jsonb_build_object('cases', array(
         select jsonb_build_object(
             'saga', saga, 'step', step, 'tool', coalesce(tool, ''), 'kind', kind, 'since', coalesce(since, started),
-            'deadline', deadline, 'started', started, 'is_being_retried', is_being_retried, 'settle_activity', settle_activity)
+            'deadline', deadline, 'started', started, 'is_being_retried', is_being_retried,
+            'is_untried', is_untried is true, 'settle_activity', settle_activity)
         from cases, lateral (select started from saga where id = cases.saga offset 0) as s order by since, saga, step))
 $$;
 

@@ -10,8 +10,8 @@ select n, %(kind)s::text as kind, %(namespace)s || '/' || name as id, name || '/
     name || '/' || %(tool)s || '#1' as key, now() - interval '1 hour' + n * interval '1 s' as at,
     %(kind)s in ('failed', 'incomplete', 'unfinished') as is_forward,
     case when %(kind)s in ('failed', 'unfinished') then 'absent' else coalesce(
-        '{"incomplete": "applied", "held": "stuck", "disputed": "resolved", "unrepeated": "undone",
-          "stalled": "intended"}'::jsonb ->> %(kind)s, %(kind)s) end as state
+        '{"incomplete": "applied", "held": "stuck", "no_undo": "stuck", "disputed": "resolved",
+          "unrepeated": "undone", "stalled": "intended"}'::jsonb ->> %(kind)s, %(kind)s) end as state
 from generate_series(1, %(count)s) as n, concat(%(tool)s, '-', %(kind)s, '-', n, '/run') as name;
 insert into saga (id, state, started, n, pivots, labels)
 select id, case when is_forward or kind in ('approval', 'stalled') then 'open'
@@ -22,7 +22,7 @@ from seeded;
 insert into effect (key, saga, seq, tool, state) select pivot, id, '{1}', 'activity.ship', 'applied' from seeded;
 insert into effect (key, saga, seq, tool, version, state, request, error, undo_try, restoration, facts)
 select key, id, '{2}', 'activity.' || %(tool)s, 1, state, jsonb_build_object('order', n),
-    'ConnectionRefusedError: the provider is away', (state = 'stuck')::int,
+    'ConnectionRefusedError: the provider is away', (state = 'stuck' and kind <> 'no_undo')::int,
     case kind when 'disputed' then '{"grade": "residue"}'::jsonb end,
     case when is_forward then '{"has_failed": true}'
          when kind in ('disputed', 'unrepeated') then jsonb_build_object('is_' || kind, true)
@@ -31,7 +31,7 @@ select key, id, '{2}', 'activity.' || %(tool)s, 1, state, jsonb_build_object('or
 from seeded where kind <> 'approval';
 update effect set stage = stage_of(effect) where key in (select key from seeded);
 insert into journal
-select id, 1, at, 'settle', jsonb_build_object(
+select id, 1, at, case kind when 'no_undo' then 'give_up' else 'settle' end, jsonb_build_object(
     'key', key, 'effect', jsonb_build_object('state', case kind when 'disputed' then 'stuck' else state end)), ''
 from seeded where kind <> 'approval';
 insert into unrepeated_undo select key from seeded where kind = 'unrepeated';

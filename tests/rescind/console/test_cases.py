@@ -93,7 +93,9 @@ async def test_unresolved_sums_up_and_filters_without_temporal(seeded: tuple[htt
     text = (await invoke_async(app, "unresolved")).out
     assert text.splitlines()[1].split()[:2] == [str(OUTAGE), "mail:"]
     assert (text.count("rescind resume --tool=mail"), text.count("rescind confirm mail-")) == (1, 1)
-    listed = json.loads((await invoke_async(app, "unresolved", "--tool=pay", "--limit=9", "--json")).out)
+    listed = json.loads(
+        (await invoke_async(app, "unresolved", "--tool=pay", f"--limit={len(KINDS)}", "--json")).out
+    )
     assert {each["saga"] for each in listed} == {f"pay-{kind}-1/run" for kind in KINDS if kind != "approval"}
     assert {(each["namespace_id"], each["namespace"]) for each in listed} == {("two", None)}
     assert sum(bool(step["expires"]) for each in listed for step in each["steps"]) == 3
