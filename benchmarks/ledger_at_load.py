@@ -14,6 +14,7 @@ from datetime import timedelta
 import psycopg
 
 from rescind._core.contract._models import Repeat
+from rescind._core.ledger._requests import BeginRequest, FinishRequest
 from rescind._core.ledger._results import EffectAddress, Go
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import Ledger, install
@@ -65,16 +66,20 @@ async def record_step(ledger: Ledger, number: int) -> None:
     address = EffectAddress(saga, 0, f"{saga}/a#1", (1,))
     permit = await ledger.begin(
         address,
-        tool="shop.tool1",
-        version=1,
-        repeat=Repeat.LOOKED_UP,
-        digest="",
-        request={},
-        ttl=10,
-        owner="run",
+        BeginRequest(
+            tool="shop.tool1",
+            version=1,
+            repeat=Repeat.LOOKED_UP,
+            digest="",
+            request={},
+            ttl=10,
+            owner="run",
+        ),
     )
     assert isinstance(permit, Go)
-    await ledger.finish(address, permit.attempt, AttemptOutcome.APPLIED, result={"changed": True})
+    await ledger.finish(
+        address, permit.attempt, FinishRequest(AttemptOutcome.APPLIED, result={"changed": True})
+    )
 
 
 async def measure_queries(dsn: str, sagas: int) -> dict[str, float]:
@@ -85,7 +90,6 @@ async def measure_queries(dsn: str, sagas: int) -> dict[str, float]:
             "a step: begin and finish": lambda: record_step(ledger, sagas),
             "the sweeper's page of 500 sagas": lambda: ledger.sweep("ns", 500),
             "namespaces without a sweeper": lambda: ledger.unattended("ns", timedelta(hours=1)),
-            "tools still in use (worker startup)": lambda: ledger.open_tools("ns"),
             "list": lambda: ledger.sagas("", 20),
             "list of one namespace": lambda: ledger.sagas("ns/", 20),
             "list of a namespace with one old saga": lambda: ledger.sagas("another/", 20),

@@ -25,6 +25,7 @@ from temporalio.worker import (
 )
 
 from rescind._core.contract._tool import get_activity_names
+from rescind._core.ledger._requests import FinishRequest
 from rescind._core.ledger._results import EffectAddress
 from rescind.evidence import Refused
 from rescind.evidence._classification import AttemptOutcome
@@ -200,7 +201,9 @@ class WriteGuard(Interceptor):
             for step in saga.effects:
                 if step.attempt in step.unproven and (change, step.attempt) not in self._ended_attempts:
                     address = EffectAddress(saga.id, saga.epoch, step.key, step.seq)
-                    await connection.ledger.finish(address, step.attempt, AttemptOutcome.UNKNOWN, late=late)
+                    await connection.ledger.finish(
+                        address, step.attempt, FinishRequest(AttemptOutcome.UNKNOWN, late=late)
+                    )
                     self._ended_attempts.add((change, step.attempt))
 
 

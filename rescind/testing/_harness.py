@@ -15,7 +15,7 @@ from datetime import UTC, datetime, timedelta
 from enum import Enum, auto
 from functools import cached_property
 from itertools import count
-from typing import Any, Unpack
+from typing import Any
 
 from pydantic import BaseModel, JsonValue
 from temporalio.converter import PayloadConverter
@@ -26,9 +26,10 @@ from rescind._core.adapters._declaration import get_adapter
 from rescind._core.contract._errors import RescindError
 from rescind._core.contract._models import Absent, Call, Receipt, Request, Restoration, Result
 from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool, Catalogue, Retries
-from rescind._core.ledger._client import BeginOptions, BeginResult, FinishOptions
+from rescind._core.ledger._client import BeginResult
 from rescind._core.ledger._errors import LedgerNotInstalled, LedgerUnavailable
 from rescind._core.ledger._recovery import Claimed, Extent
+from rescind._core.ledger._requests import BeginRequest, FinishRequest
 from rescind._core.ledger._results import EffectAddress, Finished, Go
 from rescind._core.ledger._values import resource_scope
 from rescind._core.ledger._views import EffectView
@@ -105,9 +106,9 @@ class CrashingStore(StepStore):
         self.killed_at: CrashPoint | None = None
         self.pause: AttemptPause | None = None
 
-    async def begin(self, at: EffectAddress, **options: Unpack[BeginOptions]) -> BeginResult:
+    async def begin(self, at: EffectAddress, request: BeginRequest) -> BeginResult:
         """Record the attempt, then crash or pause if requested."""
-        result = await super().begin(at, **options)
+        result = await super().begin(at, request)
         if isinstance(result, Go):
             self._crash_if_requested(CrashPoint.AFTER_BEGIN)
             await self._pause_if_requested()
@@ -119,14 +120,12 @@ class CrashingStore(StepStore):
         self._crash_if_requested(CrashPoint.AFTER_BEFORE_IMAGE)
         return stored
 
-    async def finish(
-        self, at: EffectAddress, attempt: int, outcome: AttemptOutcome, **options: Unpack[FinishOptions]
-    ) -> Finished:
+    async def finish(self, at: EffectAddress, attempt: int, request: FinishRequest) -> Finished:
         """Record the outcome, unless a crash is requested first."""
         self._require_alive()
-        if outcome is AttemptOutcome.APPLIED:
+        if request.outcome is AttemptOutcome.APPLIED:
             self._crash_if_requested(CrashPoint.AFTER_CALL)
-        return await super().finish(at, attempt, outcome, **options)
+        return await super().finish(at, attempt, request)
 
     async def record_fact(self, at: EffectAddress, name: str, value: JsonValue) -> RecordState:
         """Record a fact, unless it says that the compensation returned and a crash is requested first."""

@@ -111,9 +111,10 @@ class LockCalls(LedgerConnection):
         """Stop restarts from waiting for a sealed saga whose workflow Temporal no longer knows."""
         await self._call_for_value(bool, "mark_orphaned", saga)
 
-    async def conflict_of(self, key: str) -> str | None:
-        """Return the ledger ID of the saga that an undo of the effect would conflict with."""
-        return await self._call_for_value(str | None, "conflict_of", key, None)
+    async def conflict_of(self, key: str, new_name: JsonValue = None) -> str | None:
+        """Return the ledger ID of the saga that the effect's undo would conflict with, given the fact `new_name`."""
+        assumed = None if new_name is None else JsonDocument(new_name)
+        return await self._call_for_value(str | None, "conflict_of", key, assumed)
 
     async def find_undo_lock_holder(self, saga: str) -> str | None:
         """Return the ledger ID of a saga that holds a lock for which an undo of this saga would wait."""

@@ -17,6 +17,7 @@ from rescind._core.contract._models import Call, Result
 from rescind._core.contract._sentences import POSSIBLE_DUPLICATE_MESSAGE
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._errors import LedgerError, LedgerUnavailable
+from rescind._core.ledger._requests import FinishRequest
 from rescind._core.ledger._results import Finished
 from rescind._core.ledger._views import fetch_possible_duplicate
 from rescind._core.protocol._payloads import (
@@ -169,15 +170,17 @@ async def _report_applied(
     state: ForwardState, applied: AppliedCall, serialized: SerializedResult
 ) -> Finished:
     return await state.record_outcome(
-        AttemptOutcome.APPLIED,
-        result=tag_result_version(state.tool, serialized.value, state.step_version),
-        changed=applied.changed,
-        found=applied.recovered,
-        error=serialized.error if serialized.value is None else None,
-        fingerprint=applied.fingerprint,
-        facts=applied.facts,
-        is_unchecked=applied.is_unchecked,
-        with_purged=applied.with_purged,
+        FinishRequest(
+            AttemptOutcome.APPLIED,
+            result=tag_result_version(state.tool, serialized.value, state.step_version),
+            changed=applied.changed,
+            found=applied.recovered,
+            error=serialized.error if serialized.value is None else None,
+            fingerprint=applied.fingerprint,
+            facts=applied.facts,
+            is_unchecked=applied.is_unchecked,
+            with_purged=applied.with_purged,
+        )
     )
 
 

@@ -33,7 +33,6 @@ from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.contract._models import Applied, Receipt
 from rescind._core.contract._tool import AnyTool
 from rescind._core.contract._tool_names import format_tool_name
-from rescind._core.ledger._connection import call_function
 from rescind._core.ledger._results import EffectAddress, RecordedStep
 from rescind._core.protocol._formatting import escape_markdown
 from rescind._core.protocol._payloads import StepFacts, StepRef, truncate_summary
@@ -232,7 +231,7 @@ def _find_retry_time(params: LastLookInput, now: datetime) -> datetime | None:
 
 async def _fetch_later_steps(runtime: WorkerRuntime, params: StepRef) -> list[_LaterStep]:
     saga = runtime.ledger_saga_id(params.saga)
-    listed = await call_function(runtime.ledger, list[tuple[str, bool]], "list_later_steps", saga, params.key)
+    listed = await runtime.ledger.list_later_steps(runtime.effect_address(params))
     steps = list[_LaterStep]()
     for key, is_same_tool in listed:
         if recorded := await runtime.ledger.fetch_step(EffectAddress(saga, epoch=0, key=key, seq=())):

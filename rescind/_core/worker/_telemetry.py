@@ -22,7 +22,7 @@ from temporalio.runtime import Runtime
 
 from rescind._core._timings import TIMINGS
 from rescind._core.ledger._client import Ledger
-from rescind._core.ledger._connection import ResultDecoder, object_decoder
+from rescind._core.ledger._connection import ResultDecoder
 from rescind._core.ledger._errors import LedgerError, LedgerUnavailable
 
 _TRACE_HEADER = "_tracer-data"
@@ -30,7 +30,6 @@ _TRACE_HEADER = "_tracer-data"
 
 _LOG = logging.getLogger(__name__)
 
-_DECODE_GAUGES: ResultDecoder[dict[str, float]] = object_decoder(dict[str, float])
 
 _OUTCOME_LABELS = {"nothing": "no_effect", "refused": "rejected", "unmade": "not_sent", "final": "rejected"}
 """The metrics' labels for values of `AttemptOutcome` and `UndoOutcome`. Any other value is its own label."""
@@ -193,7 +192,7 @@ class ObservedLedger(Ledger):
         """Poll in every worker, because a gauge that the sweeper set would go stale when another worker sweeps."""
         while True:
             try:
-                values = await self._call_function(_DECODE_GAUGES, "read_gauges", metrics.namespace_id)
+                values = await self._call_for_object(dict[str, float], "read_gauges", metrics.namespace_id)
             except LedgerError as error:
                 # `OutageLog` reports an outage.
                 level = logging.DEBUG if type(error) is LedgerUnavailable else logging.WARNING

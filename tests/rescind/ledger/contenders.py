@@ -6,6 +6,7 @@ from typing import Any
 
 from rescind._core.contract._models import Repeat
 from rescind._core.ledger._recovery import Claimed, Extent
+from rescind._core.ledger._requests import BeginRequest, FinishRequest, UndoBeginRequest
 from rescind._core.ledger._results import Blocked, EffectAddress, Go, Sealed, StepIsolation, UndoDone, UndoGo
 from rescind._core.protocol._keys import seal_digest
 from rescind._core.protocol._states import UndoOutcome
@@ -35,19 +36,21 @@ class Contender:
     ) -> object:
         return await self.ledger.begin(
             self.at(name),
-            tool="test.set",
-            version=1,
-            repeat=Repeat.DEDUPLICATED,
-            digest="digest",
-            request={},
-            ttl=600,
-            owner="run",
-            isolation=StepIsolation(
-                (name,) if name else (),
-                lock,
-                detects_conflicts=bool(name) or None,
-                permanent=irreversible,
-                **isolation,
+            BeginRequest(
+                tool="test.set",
+                version=1,
+                repeat=Repeat.DEDUPLICATED,
+                digest="digest",
+                request={},
+                ttl=600,
+                owner="run",
+                isolation=StepIsolation(
+                    (name,) if name else (),
+                    lock,
+                    detects_conflicts=bool(name) or None,
+                    permanent=irreversible,
+                    **isolation,
+                ),
             ),
         )
 
@@ -59,7 +62,9 @@ class Contender:
         await self.finish(name, admission.attempt, changed=changed)
 
     async def finish(self, name: str, attempt: int = 1, *, changed: bool = True) -> None:
-        await self.ledger.finish(self.at(name), attempt, AttemptOutcome.APPLIED, result={}, changed=changed)
+        await self.ledger.finish(
+            self.at(name), attempt, FinishRequest(AttemptOutcome.APPLIED, result={}, changed=changed)
+        )
         self.applied.append(name)
 
     async def seal(self) -> None:
@@ -78,7 +83,7 @@ class Contender:
 
     async def undo(self, name: str, outcome: UndoOutcome = UndoOutcome.UNDONE) -> tuple[str, str] | None:
         """Make one undo attempt, and return the reason and the saga that prevent it."""
-        admission = await self.ledger.undo_begin(self.at(name), ttl=600, whole=True)
+        admission = await self.ledger.undo_begin(self.at(name), UndoBeginRequest(ttl=600, whole=True))
         if not isinstance(admission, UndoGo):
             return describe(admission)
         outcome = UndoOutcome.CONFLICT if admission.conflict else outcome

@@ -33,13 +33,21 @@ import pytest
 from rescind import Restoration
 from rescind._core.failover._ledger_calls import ActivityAttempt, RestoredStep
 from rescind._core.failover._step_timeline import StepChanges, restore_facts
-from rescind._core.ledger._client import CallAddress
 from rescind._core.ledger._connection import call_function
 from rescind._core.ledger._forward_sagas import ForwardSagas
 from rescind._core.ledger._operator_calls import LookupFinding
 from rescind._core.ledger._recovery import Claimed
 from rescind._core.ledger._report import build_report_from_ledger
-from rescind._core.ledger._results import Blocked, Busy, Go, LedgerRefusal, StepIsolation, UndoGo, Wait
+from rescind._core.ledger._results import (
+    Blocked,
+    Busy,
+    EffectAddress,
+    Go,
+    LedgerRefusal,
+    StepIsolation,
+    UndoGo,
+    Wait,
+)
 from rescind._core.ledger._waiters import Waiter, WaitingSagas
 from rescind._core.protocol._keys import seal_digest
 from rescind._core.protocol._operator_input import Identity
@@ -221,14 +229,17 @@ class Script:
     def _get_id(self, name: str) -> str:
         return f"{self.namespace}/{self.namespace}{name[0]}/run{name[1:]}"
 
-    def _get_address(self, step: str = "") -> CallAddress:
+    def _get_address(self, step: str = "") -> EffectAddress:
         saga, step = self._get_id(self.name), step or self.step
         key = f"{saga.partition('/')[2]}/{'undo' if step == 'u' else step}"  # `u` is the approval of an undo
-        return CallAddress(saga, self.latest.get((saga, "claim"), 0), key, (ord(step),), call_id=key)
+        return EffectAddress(saga, self.latest.get((saga, "claim"), 0), key, (ord(step),))
 
     async def _call(self, method: str, *args: Any, **options: Any) -> Any:
         """Call a method of `Ledger`, supplying what identifies the saga and the step."""
-        at, parameters = self._get_address(), inspect.signature(getattr(Ledger, method)).parameters
+        at, parameters = self._get_address(), dict(inspect.signature(getattr(Ledger, method)).parameters)
+        request_type = parameters.pop("request").annotation if "request" in parameters else None
+        fields = dict(inspect.signature(request_type).parameters) if request_type else {}
+        parameters |= fields
         if "at" in parameters:
             place = options.pop("in_place_of", self.step)
             at = replace(at, epoch=options.pop("epoch", at.epoch), seq=(ord(place),))
@@ -246,7 +257,7 @@ class Script:
         values = (
             {name: context[name] for name in required if name in context} | DEFAULTS.get(method, {}) | options
         )
-        scope = {"prefix": f"{self.namespace}/", "namespace_id": self.namespace}
+        scope = {"prefix": f"{self.namespace}/", "namespace_id": self.namespace, "call_id": at.key}
         values |= {name: value for name, value in scope.items() if name in parameters}
         values |= zip([name for name in parameters if name not in (*values, "self")], args, strict=False)
         for name, value in values.items():
@@ -258,6 +269,8 @@ class Script:
                 values[name] = [self._get_address(step).key for step in value]
             elif name in ("requester", "replaces"):
                 values[name] = Identity(name=value) if name == "requester" else self._get_id(value)
+        if request_type:
+            values["request"] = request_type(**{name: values.pop(name) for name in fields if name in values})
         result = await getattr(self.ledger, method)(**values)
         if isinstance(result, Go | UndoGo):
             self.latest[at.key, method] = result.attempt
@@ -423,7 +436,7 @@ class Script:
     async def withdraw_attempt(self) -> None:
         """Withdraw the step's latest `begin` or `undo_begin`, whose response was lost."""
         at = self._get_address()
-        await self.ledger._call_function(bytes, "withdraw_attempt", at.saga, at.key, at.call_id)
+        await self.ledger.withdraw_attempt(at, at.key)
 
     async def assume_pivot(self) -> bool:
         """Add the announcement of an activity that has not succeeded."""

@@ -6,6 +6,7 @@ import psycopg
 from pydantic import JsonValue
 
 from rescind._core.contract._models import Repeat
+from rescind._core.ledger._requests import BeginRequest, FinishRequest, SettleRequest, UndoBeginRequest
 from rescind._core.ledger._results import Blocked, Busy, EffectAddress, Go, LedgerRefusal, Replay, UndoGo
 from rescind._core.protocol._states import RecordState, UndoOutcome
 from rescind.evidence._classification import AttemptOutcome
@@ -27,13 +28,15 @@ async def begin(
     """Begin an attempt of a tool that is called test.tool."""
     return await ledger.begin(
         at,
-        tool="test.tool",
-        version=3,
-        repeat=repeat,
-        digest=digest,
-        request={"name": "x"},
-        ttl=ttl,
-        owner="run-1",
+        BeginRequest(
+            tool="test.tool",
+            version=3,
+            repeat=repeat,
+            digest=digest,
+            request={"name": "x"},
+            ttl=ttl,
+            owner="run-1",
+        ),
     )
 
 
@@ -58,12 +61,12 @@ def advance_in_flight_deadline(admin_dsn: str, at: EffectAddress, seconds: float
 async def applied(ledger: Ledger, at: EffectAddress, *, changed: bool = True) -> None:
     """Make the effect stand."""
     attempt = (await begin_admitted_attempt(ledger, at)).attempt
-    await ledger.finish(at, attempt, AttemptOutcome.APPLIED, result={"id": 1}, changed=changed)
+    await ledger.finish(at, attempt, FinishRequest(AttemptOutcome.APPLIED, result={"id": 1}, changed=changed))
 
 
 async def undoing(ledger: Ledger, at: EffectAddress, *, ttl: float = 600) -> UndoGo:
     """Begin a try to undo that is let through."""
-    answer = await ledger.undo_begin(at, ttl=ttl, whole=True)
+    answer = await ledger.undo_begin(at, UndoBeginRequest(ttl=ttl, whole=True))
     assert isinstance(answer, UndoGo)
     return answer
 
@@ -86,7 +89,7 @@ async def in_doubt(ledger: Ledger, at: EffectAddress, *, ttl: float = 0) -> int:
     """Leave an attempt unproven, and settle that nobody can tell."""
     attempt = (await begin_admitted_attempt(ledger, at, ttl=ttl)).attempt
     await ledger.fence(at)
-    assert await ledger.settle(at, RecordState.IN_DOUBT) is RecordState.IN_DOUBT
+    assert await ledger.settle(at, SettleRequest(RecordState.IN_DOUBT)) is RecordState.IN_DOUBT
     return attempt
 
 

@@ -5,6 +5,7 @@ import pytest
 
 from rescind._core.contract._models import Repeat
 from rescind._core.ledger._origins import pack_origin
+from rescind._core.ledger._requests import BeginRequest
 from rescind._core.ledger._results import EffectAddress
 from rescind._core.protocol._payloads import StepOrigin, UndoSpec
 from rescind.ledger import Ledger
@@ -49,7 +50,7 @@ UNUSUAL = {
 async def test_every_reader_gets_the_origin_that_was_given(ledger: Ledger, execution, origin, stored) -> None:
     at = EffectAddress(f"origins/a/é/{execution}", 0, f"a/é/{execution}/pay#1", (1,))
     call = {"tool": "pay", "version": 1, "repeat": Repeat.NEVER, "digest": "d", "request": {}}
-    await ledger.begin(at, **call, ttl=30, owner="run", origin=origin)
+    await ledger.begin(at, BeginRequest(**call, ttl=30, owner="run", origin=origin))
 
     view = await ledger.show(at.saga)
     entry = view.journal[0].body["effect"]

@@ -9,6 +9,7 @@ import pytest
 from rescind._core.contract._models import Repeat
 from rescind._core.encryption._config import EncryptionConfig
 from rescind._core.ledger._facts import FACTS
+from rescind._core.ledger._requests import BeginRequest, FinishRequest, UndoBeginRequest
 from rescind._core.ledger._results import EffectAddress, Go, Refusal, Replay
 from rescind._core.worker._ledger import WorkerLedger
 from rescind.evidence._classification import AttemptOutcome
@@ -49,7 +50,7 @@ async def test_unusual_and_ciphertext_like_values_round_trip(dsn: str, address: 
         await begin(ledger, at := address())
         for value in values:
             assert await ledger.remember(at, 1, value) == value
-        await ledger.finish(at, 1, AttemptOutcome.UNKNOWN, error=message)
+        await ledger.finish(at, 1, FinishRequest(AttemptOutcome.UNKNOWN, error=message))
         await ledger.report(at.saga, 0, report := {"error": message, "steps": [{"result": LOOKALIKE}]})
         view = await ledger.show(at.saga)
     assert (view.effects[0].error, view.report) == (message, report)
@@ -117,14 +118,16 @@ async def test_stored_headers_are_encrypted_and_origin_stays_readable(dsn: str, 
     async with Ledger(dsn, keys=KEYS) as ledger:
         await ledger.begin(
             at,
-            tool="t",
-            version=1,
-            repeat=Repeat.NEVER,
-            digest="d",
-            request={},
-            ttl=1,
-            owner="run",
-            origin=origin,
+            BeginRequest(
+                tool="t",
+                version=1,
+                repeat=Repeat.NEVER,
+                digest="d",
+                request={},
+                ttl=1,
+                owner="run",
+                origin=origin,
+            ),
         )
         assert (await ledger.fence(at)).origin == origin
     assert read_row(dsn, at, "origin ->> 'task_queue', strpos(e::text, 'PLANTED')") == ("orders", 0)
@@ -137,7 +140,9 @@ async def test_facts_from_workers_are_encrypted_as_declared(dsn: str, address: A
     }
     async with Ledger(dsn, keys=KEYS) as ledger:
         await begin(ledger, at := address())
-        await ledger.finish(at, 1, AttemptOutcome.APPLIED, facts=facts if call == "finish" else None)
+        await ledger.finish(
+            at, 1, FinishRequest(AttemptOutcome.APPLIED, facts=facts if call == "finish" else None)
+        )
         if call == "record_fact":
             await undoing(ledger, at)
             for name, value in facts.items():
@@ -151,12 +156,16 @@ async def test_facts_from_workers_are_encrypted_as_declared(dsn: str, address: A
 async def test_facts_that_sql_copies_stay_encrypted(dsn: str, address: At) -> None:
     async with Ledger(dsn, keys=KEYS) as ledger:
         await begin(ledger, at := address(), Repeat.LOOKED_UP, ttl=0)
-        await ledger.finish(at, 1, AttemptOutcome.NOTHING, facts={"call_failures": {"baseline": "card 0"}})
+        await ledger.finish(
+            at, 1, FinishRequest(AttemptOutcome.NOTHING, facts={"call_failures": {"baseline": "card 0"}})
+        )
         await begin(ledger, at, Repeat.LOOKED_UP, ttl=0)
         await begin(ledger, at, Repeat.LOOKED_UP, ttl=0)
         for attempt in (3, 2):
-            await ledger.finish(at, attempt, AttemptOutcome.APPLIED, result=f"card {attempt}")
-        await ledger.undo_begin(at, ttl=1, whole=False, reason={"kind": "failed", "message": "card 3"})
+            await ledger.finish(at, attempt, FinishRequest(AttemptOutcome.APPLIED, result=f"card {attempt}"))
+        await ledger.undo_begin(
+            at, UndoBeginRequest(ttl=1, whole=False, reason={"kind": "failed", "message": "card 3"})
+        )
     (stored,) = read_row(dsn, at, "facts")
     encrypted = {name for name, value in stored.items() if "<rescind-encrypted:" in str(value)}
     assert encrypted == {name for name, fact in FACTS.items() if fact.encrypted and ".sql" in fact.writers}

@@ -10,6 +10,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from rescind._core.ledger._requests import FinishRequest
 from rescind._core.ledger._retention import ExportWriter
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import Ledger, verify_export
@@ -38,7 +39,7 @@ async def lines(ledger: Ledger, admin_dsn: str) -> list[bytes]:
             (admin, encrypted, "SECRET"),
         ):
             await steps.begin(client, saga.at("a"))
-            await client.finish(saga.at("a"), 1, AttemptOutcome.APPLIED, result=result)
+            await client.finish(saga.at("a"), 1, FinishRequest(AttemptOutcome.APPLIED, result=result))
         await steps.undone(ledger, purged.at("a"))
         await admin.purge(older_than=timedelta(), prefix=purged.id)
         assert b"SECRET" not in b"".join(await export(admin, plain.id))

@@ -9,6 +9,7 @@ import pytest
 
 from benchmarks.ledger_growth import HISTORIES, LONG_SAGAS, Probe, Reads, open_probe
 from rescind._core.contract._models import Repeat
+from rescind._core.ledger._requests import BeginRequest, FinishRequest, UndoBeginRequest
 from rescind._core.ledger._results import EffectAddress, StepIsolation, UndoGo
 from rescind._core.protocol._states import UndoOutcome
 from rescind.evidence._classification import AttemptOutcome
@@ -97,17 +98,19 @@ async def test_equal_call_without_baseline_or_fingerprint_is_listed(ledger: Ledg
     for at in (own, twin):
         await ledger.begin(
             at,
-            tool="t",
-            version=1,
-            repeat=Repeat.NEVER,
-            digest="twins",
-            request={},
-            ttl=30,
-            owner="run",
-            isolation=StepIsolation(),
+            BeginRequest(
+                tool="t",
+                version=1,
+                repeat=Repeat.NEVER,
+                digest="twins",
+                request={},
+                ttl=30,
+                owner="run",
+                isolation=StepIsolation(),
+            ),
         )
     await ledger.remember(own, 1, {})
-    await ledger.finish(twin, 1, AttemptOutcome.APPLIED, result={"value": 7})
+    await ledger.finish(twin, 1, FinishRequest(AttemptOutcome.APPLIED, result={"value": 7}))
     assert await ledger.list_equal_calls(own) == [{"value": 7}]
 
 
@@ -120,10 +123,13 @@ async def test_large_values_are_stored_in_the_row_and_the_journal_only(
     with psycopg.connect(admin_dsn, autocommit=True) as connection:
         [(initial,)] = connection.execute(size_sql)
         await ledger.begin(
-            at, tool="tool", version=1, repeat=Repeat.NEVER, digest="d", request=request, ttl=30, owner="run"
+            at,
+            BeginRequest(
+                tool="tool", version=1, repeat=Repeat.NEVER, digest="d", request=request, ttl=30, owner="run"
+            ),
         )
         await ledger.remember(at, 1, before)
-        await ledger.finish(at, 1, AttemptOutcome.APPLIED, result=result)
+        await ledger.finish(at, 1, FinishRequest(AttemptOutcome.APPLIED, result=result))
         permit = await undoing(ledger, at)
         await ledger.undo_finish(at, permit.attempt, UndoOutcome.UNDONE, EXACT)
         [(final,)] = connection.execute(size_sql)
@@ -148,22 +154,24 @@ async def apply_equal_call(ledger: Ledger, workflow: str, step: int, *resources:
     digest = f"equal call on {resources}"
     await ledger.begin(
         at,
-        tool="t",
-        version=1,
-        repeat=Repeat.NEVER,
-        digest=digest,
-        request={},
-        ttl=30,
-        owner="run",
-        isolation=isolation,
+        BeginRequest(
+            tool="t",
+            version=1,
+            repeat=Repeat.NEVER,
+            digest=digest,
+            request={},
+            ttl=30,
+            owner="run",
+            isolation=isolation,
+        ),
     )
     await ledger.remember(at, 1, {})
-    await ledger.finish(at, 1, AttemptOutcome.APPLIED, result={})
+    await ledger.finish(at, 1, FinishRequest(AttemptOutcome.APPLIED, result={}))
     return at
 
 
 async def roll_back(ledger: Ledger, at: EffectAddress) -> UndoGo:
-    permit = await ledger.undo_begin(at, ttl=30, whole=False)
+    permit = await ledger.undo_begin(at, UndoBeginRequest(ttl=30, whole=False))
     assert isinstance(permit, UndoGo)
     await ledger.undo_finish(at, permit.attempt, UndoOutcome.UNDONE, EXACT)
     return permit

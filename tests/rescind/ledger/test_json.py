@@ -5,6 +5,7 @@ from collections.abc import Callable
 import pytest
 from pydantic import JsonValue
 
+from rescind._core.ledger._requests import FinishRequest
 from rescind._core.ledger._results import EffectAddress, Replay
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import Ledger
@@ -34,5 +35,7 @@ async def test_report_with_any_result(
     """A result that Python's JSON can write is never the reason that a report is lost, and comes back equal."""
     at = address()
     await begin_admitted_attempt(ledger, at)
-    await ledger.finish(at, 1, AttemptOutcome.APPLIED, result=value, error="bad \x00 text \ud800")
+    await ledger.finish(
+        at, 1, FinishRequest(AttemptOutcome.APPLIED, result=value, error="bad \x00 text \ud800")
+    )
     assert await begin(ledger, at) == Replay(value)

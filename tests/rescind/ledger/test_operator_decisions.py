@@ -8,6 +8,7 @@ import psycopg
 import pytest
 
 from rescind._core.ledger._operator_calls import LookupFinding
+from rescind._core.ledger._requests import UndoBeginRequest
 from rescind._core.ledger._results import EffectAddress, Go, Refusal, UndoGo
 from rescind._core.ledger._routes import WorkerRoute
 from rescind._core.protocol._operator_input import AcceptedProof, Identity, IdentityMethod
@@ -59,7 +60,7 @@ async def test_race_with_a_step_and_a_rollback_has_one_winner(ledger: Ledger) ->
         calls = {
             "keep": ledger.keep(saga, who="anna", note="why"),
             "step": begin(ledger, second),
-            "undo": ledger.undo_begin(first, ttl=30, whole=True),
+            "undo": ledger.undo_begin(first, UndoBeginRequest(ttl=30, whole=True)),
         }
         names = [*calls][number % 3 :] + [*calls][: number % 3]
         results = await asyncio.gather(*(calls[name] for name in names), return_exceptions=True)

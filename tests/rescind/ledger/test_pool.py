@@ -8,6 +8,7 @@ import psycopg
 import pytest
 
 from rescind._core._timings import TIMINGS
+from rescind._core.ledger._requests import FinishRequest
 from rescind._core.ledger._results import EffectAddress, Go
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import EffectFenced, Ledger, LedgerError, LedgerUnavailable
@@ -31,7 +32,7 @@ async def test_result_larger_than_the_socket_takes_at_once(one_connection: Ledge
     large = "ä" * 4_000_000
     async with one_connection as ledger:
         await begin_admitted_attempt(ledger, at)
-        await ledger.finish(at, 1, AttemptOutcome.APPLIED, result=large)
+        await ledger.finish(at, 1, FinishRequest(AttemptOutcome.APPLIED, result=large))
         view = await ledger.show(at.saga)
     assert view is not None
     assert view.effects[0].result == large
@@ -63,12 +64,14 @@ async def test_cancelled_statement_completes_and_next_gets_new_connection(
         await begin_admitted_attempt(ledger, at)
         with psycopg.connect(admin_dsn) as blocker:
             blocker.execute("select from rescind.saga where id = %s for update", (at.saga,))
-            waiting = asyncio.ensure_future(ledger.finish(at, 1, AttemptOutcome.APPLIED, result="made"))
+            waiting = asyncio.ensure_future(
+                ledger.finish(at, 1, FinishRequest(AttemptOutcome.APPLIED, result="made"))
+            )
             await wait_until_blocked(blocker, waiting)
             waiting.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await waiting
-        again = await ledger.finish(at, 1, AttemptOutcome.APPLIED, result="made")
+        again = await ledger.finish(at, 1, FinishRequest(AttemptOutcome.APPLIED, result="made"))
         view = await ledger.show(at.saga)
     assert again.state == "applied"
     assert view is not None
@@ -140,7 +143,7 @@ async def test_no_connection_within_the_time(
         await begin_admitted_attempt(ledger, at)
         with psycopg.connect(admin_dsn) as blocker:
             blocker.execute("select from rescind.saga where id = %s for update", (at.saga,))
-            waiting = asyncio.ensure_future(ledger.finish(at, 1, AttemptOutcome.APPLIED))
+            waiting = asyncio.ensure_future(ledger.finish(at, 1, FinishRequest(AttemptOutcome.APPLIED)))
             await wait_until_blocked(blocker, waiting)
             monkeypatch.setattr(TIMINGS, "ledger_acquire_seconds", 0.1)
             with pytest.raises(LedgerUnavailable, match="not sent") as refused:

@@ -8,7 +8,6 @@ from datetime import timedelta
 import pytest
 
 from rescind._core.ledger._results import EffectAddress, Sealed
-from rescind._core.ledger._views import OpenTool
 from rescind._core.protocol._keys import seal_digest
 from rescind.ledger import IllegalTransition, Ledger, LedgerBehind
 from tests.rescind.ledger.contenders import Contender, create_contenders, describe
@@ -66,7 +65,7 @@ async def test_other_keys_and_workflow_ids_are_no_predecessors(ledger: Ledger, s
 
 
 async def test_sweep_lists_only_unfinished_sagas_of_own_namespace(ledger: Ledger) -> None:
-    """It sees its own namespace's unfinished sagas with their owner, and the tools that are needed."""
+    """It sees its own namespace's unfinished sagas with their owner."""
     unfinished, other = EffectAddress("ns1/w/r", 0, "ns1k", (1,)), EffectAddress("ns10/w/r", 0, "ns10k", (1,))
     finished = EffectAddress("ns1/v/r", 0, "ns1v", (1,))
     await applied(ledger, unfinished)
@@ -74,7 +73,6 @@ async def test_sweep_lists_only_unfinished_sagas_of_own_namespace(ledger: Ledger
     await undone(ledger, finished)
     swept = await ledger.sweep("ns1")
     assert [(each.saga, each.owner, each.standing) for each in swept] == [("ns1/w/r", "run-1", 1)]
-    assert await ledger.open_tools("ns1") == [OpenTool("test.tool", 3)]
     assert [each.id for each in await ledger.sagas("ns1/")] == ["ns1/v/r", "ns1/w/r"]
 
 

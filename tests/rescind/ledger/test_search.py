@@ -10,6 +10,7 @@ import pytest
 
 from benchmarks import filtered_lists
 from rescind._core.contract._models import Repeat
+from rescind._core.ledger._requests import BeginRequest, FinishRequest
 from rescind._core.ledger._results import EffectAddress
 from rescind._core.ledger._search import SagaFilter, SagaSearch
 from rescind._core.protocol._keys import seal_digest
@@ -35,8 +36,8 @@ async def record_saga(
     options.setdefault("labels", SagaLabels(workflow_type=name.partition("-")[0], reference=reference))
     for at, used in zip(steps, ("mail", tool), strict=True):
         call = {"version": 1, "repeat": Repeat.DEDUPLICATED, "digest": at.key, "request": {}, "ttl": 30}
-        await ledger.begin(at, tool=used, owner="run", **call, **options)
-        await ledger.finish(at, 1, AttemptOutcome.APPLIED, result={})
+        await ledger.begin(at, BeginRequest(tool=used, owner="run", **call, **options))
+        await ledger.finish(at, 1, FinishRequest(AttemptOutcome.APPLIED, result={}))
     if ending in ("sealed", "done", "partly_undone"):
         await ledger.seal(saga, 0, seal_digest(at.key for at in steps))
         if ending != "sealed":

@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from rescind._core.contract._models import Repeat
+from rescind._core.ledger._requests import BeginRequest, FinishRequest, UndoBeginRequest
 from rescind._core.ledger._results import Blocked, BlockReason, EffectAddress, Go, StepIsolation, UndoGo
 from rescind._core.protocol._states import UndoOutcome
 from rescind.evidence._classification import AttemptOutcome
@@ -16,15 +17,17 @@ from tests.rescind.ledger.steps import EXACT, undoing
 async def begin_step(ledger: Ledger, at: EffectAddress, concurrent: Any, isolation: StepIsolation) -> None:
     admission = await ledger.begin(
         at,
-        tool="test.tool",
-        version=1,
-        repeat=Repeat.NEVER,
-        digest=at.key,
-        request={},
-        ttl=600,
-        owner="run",
-        origin={"concurrent_steps": concurrent},
-        isolation=isolation,
+        BeginRequest(
+            tool="test.tool",
+            version=1,
+            repeat=Repeat.NEVER,
+            digest=at.key,
+            request={},
+            ttl=600,
+            owner="run",
+            origin={"concurrent_steps": concurrent},
+            isolation=isolation,
+        ),
     )
     assert isinstance(admission, Go)
 
@@ -36,7 +39,7 @@ async def apply_steps(ledger: Ledger, *steps: tuple[str, Any, tuple[str, ...]]) 
     for number, (name, concurrent, resources) in enumerate(steps):
         addresses.append(at := EffectAddress(f"{saga[:8]}/{saga}", 0, f"{saga}/{name}", (number,)))
         await begin_step(ledger, at, concurrent, StepIsolation(resources))
-        await ledger.finish(at, 1, AttemptOutcome.APPLIED, result={})
+        await ledger.finish(at, 1, FinishRequest(AttemptOutcome.APPLIED, result={}))
     return addresses
 
 
@@ -61,7 +64,7 @@ async def test_undo_waits_only_for_dependent_steps(
     orders = await ledger.undo_orders([first.key, second.key])
     assert orders[second.key].is_independent_of(earlier, orders[first.key]) is is_independent
     attempt = (await undoing(ledger, second)).attempt
-    admission = await ledger.undo_begin(first, ttl=600, whole=True)
+    admission = await ledger.undo_begin(first, UndoBeginRequest(ttl=600, whole=True))
     assert isinstance(admission, UndoGo if is_independent else Blocked)
     if isinstance(admission, Blocked):
         assert admission.reason is BlockReason.DEPENDENT

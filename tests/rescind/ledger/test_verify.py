@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 import psycopg
 import pytest
 
+from rescind._core.ledger._requests import FinishRequest
 from rescind._core.ledger._results import EffectAddress
 from rescind._core.ledger._verify import HashedJournalEntry, replay_journal
 from rescind._core.protocol._states import RecordState, UndoOutcome
@@ -51,7 +52,7 @@ async def test_untouched_ledger_verifies_without_differences(ledger: Ledger, add
 async def test_statement_that_changed_nothing(ledger: Ledger, address: At) -> None:
     """A saga that was only locked has a row and no line, and that is no difference."""
     at = address()
-    await ledger.finish(at, 1, AttemptOutcome.NOTHING)
+    await ledger.finish(at, 1, FinishRequest(AttemptOutcome.NOTHING))
     verified = await ledger.verify(at.saga)
     assert (verified.sagas, verified.lines, verified.differences) == (1, 0, [])
 

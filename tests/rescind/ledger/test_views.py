@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 import psycopg
 
+from rescind._core.ledger._requests import FinishRequest, SettleRequest
 from rescind._core.ledger._results import EffectAddress
 from rescind._core.protocol._states import RecordState
 from rescind.evidence._classification import AttemptOutcome
@@ -41,19 +42,23 @@ async def test_recovered_when_it_was_settled(ledger: Ledger, server: Server, add
     at = address()
     attempt = (await begin_admitted_attempt(ledger, at)).attempt
     await ledger.fence(at)
-    await ledger.settle(at, RecordState.APPLIED, result={"id": 1})
+    await ledger.settle(at, SettleRequest(RecordState.APPLIED, result={"id": 1}))
     assert recovered(server, at) == (["settle"], True)
-    await ledger.finish(at, attempt, AttemptOutcome.APPLIED, result={"id": 1})
+    await ledger.finish(at, attempt, FinishRequest(AttemptOutcome.APPLIED, result={"id": 1}))
     assert recovered(server, at) == (["settle"], False)
 
 
 async def test_recovered_by_the_next_attempt(ledger: Ledger, server: Server, address: At) -> None:
     """The line of the attempt that asked the lookup says so."""
     at = address()
-    await ledger.finish(at, (await begin_admitted_attempt(ledger, at, ttl=0)).attempt, AttemptOutcome.UNKNOWN)
+    await ledger.finish(
+        at, (await begin_admitted_attempt(ledger, at, ttl=0)).attempt, FinishRequest(AttemptOutcome.UNKNOWN)
+    )
     second = await begin_admitted_attempt(ledger, at)
     assert second.ask
-    await ledger.finish(at, second.attempt, AttemptOutcome.APPLIED, result={"id": 1}, found=True)
+    await ledger.finish(
+        at, second.attempt, FinishRequest(AttemptOutcome.APPLIED, result={"id": 1}, found=True)
+    )
     assert recovered(server, at) == (["finish"], True)
 
 
@@ -62,5 +67,5 @@ async def test_absent_effect_is_not_shown_as_recovered(ledger: Ledger, server: S
     at = address()
     await begin(ledger, at, ttl=0)
     await ledger.fence(at)
-    await ledger.settle(at, RecordState.ABSENT)
+    await ledger.settle(at, SettleRequest(RecordState.ABSENT))
     assert recovered(server, at) == ([], False)

@@ -10,6 +10,7 @@ from rescind._core.adapters._lookup import Baseline, dump_baseline
 from rescind._core.alerts._dispatch import get_alert_severity
 from rescind._core.ledger._operator_calls import LookupFinding
 from rescind._core.ledger._report import build_report_from_ledger
+from rescind._core.ledger._requests import SettleRequest, UndoBeginRequest
 from rescind._core.ledger._results import StepIsolation
 from rescind._core.protocol._payloads import SagaRef
 from rescind._core.protocol._states import OperatorAction, RecordState
@@ -189,14 +190,16 @@ async def test_confirmed_result_is_identified_by_the_tools_effect_id(stage: Stag
     thing = tool.result_type(name=other.name)
     fingerprint = compute_fingerprint(tool, None, thing, system=None, is_keyless=False)
     await stage.ledger.settle(
-        other.at(1), RecordState.APPLIED, result=thing.model_dump(), fingerprint=fingerprint
+        other.at(1), SettleRequest(RecordState.APPLIED, result=thing.model_dump(), fingerprint=fingerprint)
     )
 
     await stage.call(
         payloads.OPERATOR_ACTION_ACTIVITY, build_input(saga, "confirm", "none", {"name": other.name})
     )
 
-    assert (await stage.ledger.undo_begin(saga.at(1), ttl=1, whole=False)).conflict == other.id
+    assert (
+        await stage.ledger.undo_begin(saga.at(1), UndoBeginRequest(ttl=1, whole=False))
+    ).conflict == other.id
 
 
 @pytest.mark.parametrize("is_keyed", [False, True, None])
@@ -222,11 +225,11 @@ async def test_confirmed_id_of_a_keyless_call_is_recorded_and_decides_no_conflic
             saga.at(1), 1, dump_baseline(Baseline(lookup="absent", is_keyed=is_keyed))
         )
         await stage.ledger.fence(saga.at(1))
-        await stage.ledger.settle(saga.at(1), RecordState.IN_DOUBT)
+        await stage.ledger.settle(saga.at(1), SettleRequest(RecordState.IN_DOUBT))
         confirmation = build_input(saga, "confirm", "none", "pay_1").model_copy(update={"tool": tool.name})
         await stage.call(payloads.OPERATOR_ACTION_ACTIVITY, confirmation)
 
-    admission = await stage.ledger.undo_begin(sagas[0].at(1), ttl=1, whole=False)
+    admission = await stage.ledger.undo_begin(sagas[0].at(1), UndoBeginRequest(ttl=1, whole=False))
 
     assert admission.conflict is None
     assert ("found_id" in (admission.facts or {})) is (is_keyed is False)

@@ -27,6 +27,7 @@ from temporalio.workflow import ParentClosePolicy
 from rescind import Catalogue, RecordState, Repeat
 from rescind._core.alerts._models import AlertConfig
 from rescind._core.contract._tool import AnyTool
+from rescind._core.ledger._requests import BeginRequest, FinishRequest, SettleRequest, UndoBeginRequest
 from rescind._core.ledger._results import EffectAddress
 from rescind._core.protocol._keys import provider_key, seal_digest
 from rescind._core.protocol._payloads import ActivitySpec, StepOrigin, build_undo_spec
@@ -218,24 +219,28 @@ class Stage:
         )
         await ledger.begin(
             at,
-            tool=tool.name,
-            version=tool.version,
-            repeat=Repeat.LOOKED_UP,
-            digest="digest",
-            request={"world": self.world.name, "name": thing},
-            owner="run",
-            origin=origin.model_dump(mode="json"),
-            **{"ttl": 0} | options,
+            BeginRequest(
+                tool=tool.name,
+                version=tool.version,
+                repeat=Repeat.LOOKED_UP,
+                digest="digest",
+                request={"world": self.world.name, "name": thing},
+                owner="run",
+                origin=origin.model_dump(mode="json"),
+                **{"ttl": 0} | options,
+            ),
         )
         self.world.things[thing] = provider_key(at.key)
         if kind in ("absent", "in_doubt"):
             await ledger.fence(at)
-            await ledger.settle(at, RecordState(kind))
+            await ledger.settle(at, SettleRequest(RecordState(kind)))
         elif kind != "intended":
             result = {"name": thing, "note": note}
-            await ledger.finish(at, 1, AttemptOutcome.APPLIED, result=result, changed=kind != "no_op")
+            await ledger.finish(
+                at, 1, FinishRequest(AttemptOutcome.APPLIED, result=result, changed=kind != "no_op")
+            )
         if kind in _UNDO_OUTCOMES:
-            await ledger.undo_begin(at, ttl=0, whole=False)
+            await ledger.undo_begin(at, UndoBeginRequest(ttl=0, whole=False))
             restoration = {"grade": "exact", "detail": None} if kind == "undone" else None
             await ledger.undo_finish(at, 1, _UNDO_OUTCOMES[kind], restoration, None if restoration else kind)
         if kind in ("failed", "given_up"):

@@ -6,6 +6,7 @@ from temporalio.common import RetryPolicy
 
 from rescind import CompensationStatus, Outcome, SagaReport, SagaState
 from rescind._core.contract._models import Repeat
+from rescind._core.ledger._requests import BeginRequest
 from rescind._core.ledger._results import EffectAddress
 from rescind.reconciliation import reconciliation_id
 from tests.rescind.namespaces import define_task_queue
@@ -105,13 +106,15 @@ async def test_seal_rejected_for_unknown_effect_unwinds_saga(sagas: Sagas, world
     key = f"{handle.id}/{handle.first_execution_run_id}/make_thing#9"
     await sagas.ledger.begin(
         EffectAddress(await sagas.saga_id(handle), 0, key, (9,)),
-        tool="toy.make_thing",
-        version=1,
-        repeat=Repeat.LOOKED_UP,
-        digest="digest",
-        request={"world": world.name, "name": "z"},
-        ttl=0,
-        owner="a run with other code",
+        BeginRequest(
+            tool="toy.make_thing",
+            version=1,
+            repeat=Repeat.LOOKED_UP,
+            digest="digest",
+            request={"world": world.name, "name": "z"},
+            ttl=0,
+            owner="a run with other code",
+        ),
     )
     assert (await finish(handle), world.things) == ("SagaUndone", {})
     assert await sagas.states(handle) == ["undone", "absent"]

@@ -105,8 +105,8 @@ def test_age_of_a_remote_steps_baseline_adds_to_the_providers_delay() -> None:
 class Namesakes(dict[str, Any]):
     """Stands in for a ledger that has the rows of these earlier steps, by their keys."""
 
-    async def _call_for_value(self, _kind: Any, *call: str) -> list[tuple[str, str]]:
-        assert call == ("list_namesakes", "own/run/create")
+    async def list_namesakes(self, own_key: str) -> list[tuple[str, str]]:
+        assert own_key == "own/run/create"
         return [(f"saga of {key}", key) for key in self]
 
     async def fetch_step(self, at: Any) -> Any:

@@ -7,6 +7,7 @@ from collections.abc import Awaitable
 from dataclasses import dataclass, field
 
 from rescind._core.contract._models import Repeat
+from rescind._core.ledger._requests import BeginRequest, FinishRequest, SettleRequest
 from rescind._core.ledger._results import Blocked, Busy, EffectAddress, Go, LedgerRefusal, Replay, Wait
 from rescind._core.protocol._states import RecordState
 from rescind.evidence._classification import AttemptOutcome
@@ -98,21 +99,23 @@ class Forward:
         if isinstance(answer, LedgerRefusal | Blocked):
             return "refused"
         if answer.ask and step.world.stands():
-            await self.ledger.finish(at, answer.attempt, AttemptOutcome.APPLIED, result={}, found=True)
+            await self.ledger.finish(
+                at, answer.attempt, FinishRequest(AttemptOutcome.APPLIED, result={}, found=True)
+            )
             return "applied"
         if end == "killed_before":
             return "killed"
         try:
             await self.ledger.remember(at, answer.attempt, step.world.value)
         except EffectFenced, TakenOver:
-            await self.ledger.finish(at, answer.attempt, AttemptOutcome.NOTHING)
+            await self.ledger.finish(at, answer.attempt, FinishRequest(AttemptOutcome.NOTHING))
             return "taken"
         if self.rng.random() < 0.3:
             await asyncio.sleep(self.rng.random() * TTL)
         if not self.deadlines_kept and end in {"ok", "dropped_after"} and self.rng.random() < 0.3:
             await asyncio.sleep(self.rng.random() * 4 * TTL)  # stopped between the last look and the call
         elif time.monotonic() - started > TTL - LATE:
-            await self.ledger.finish(at, answer.attempt, AttemptOutcome.NOTHING)
+            await self.ledger.finish(at, answer.attempt, FinishRequest(AttemptOutcome.NOTHING))
             return "too late"
         return await self._call(step, answer.attempt, end)
 
@@ -120,13 +123,15 @@ class Forward:
         try:
             return await self.ledger.begin(
                 at,
-                tool="fuzz.act",
-                version=1,
-                repeat=step.world.repeat,
-                digest=step.key,
-                request={"n": 1},
-                ttl=TTL,
-                owner="run",
+                BeginRequest(
+                    tool="fuzz.act",
+                    version=1,
+                    repeat=step.world.repeat,
+                    digest=step.key,
+                    request={"n": 1},
+                    ttl=TTL,
+                    owner="run",
+                ),
             )
         except TakenOver:
             return Busy(0)
@@ -134,7 +139,7 @@ class Forward:
     async def _call(self, step: Step, attempt: int, end: str) -> str:
         at = self.at(step)
         if end == "refused":
-            await self.ledger.finish(at, attempt, AttemptOutcome.REFUSED, error="refused")
+            await self.ledger.finish(at, attempt, FinishRequest(AttemptOutcome.REFUSED, error="refused"))
             return "refused"
         if end == "late":
             self.background.append(asyncio.ensure_future(self._land_late(step)))
@@ -142,14 +147,16 @@ class Forward:
         if end == "killed_after":
             return "killed"
         if end != "ok":
-            await self.ledger.finish(at, attempt, AttemptOutcome.UNKNOWN, late=LATE)
+            await self.ledger.finish(at, attempt, FinishRequest(AttemptOutcome.UNKNOWN, late=LATE))
             return "unknown"
         if self.rng.random() < 0.3:
             await asyncio.sleep(self.rng.random() * TTL)  # the report is slow
         facts = {"is_keyless": True} if at.seq[-1] % 2 == 0 else None
         for _ in range(2 if self.rng.random() < 0.1 else 1):
             await self.ledger.finish(
-                at, attempt, AttemptOutcome.APPLIED, result={"r": 1}, changed=changed, facts=facts
+                at,
+                attempt,
+                FinishRequest(AttemptOutcome.APPLIED, result={"r": 1}, changed=changed, facts=facts),
             )
         return "applied"
 
@@ -174,7 +181,7 @@ class Forward:
                 verdict = RecordState.IN_DOUBT
             elif step.world.stands():
                 verdict, result = RecordState.APPLIED, {}
-            state = await self.ledger.settle(at, verdict, result, fenced_at=fenced.clock)
+            state = await self.ledger.settle(at, SettleRequest(verdict, result, fenced_at=fenced.clock))
             if not isinstance(state, Wait):
                 return state
             await asyncio.sleep(state.wait)

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from itertools import count
 
 from rescind._core.contract._models import Repeat
+from rescind._core.ledger._requests import BeginRequest, FinishRequest
 from rescind._core.ledger._results import EffectAddress, GateAnswer, Go
 from rescind._core.protocol._states import GateState
 from rescind.evidence._classification import AttemptOutcome
@@ -142,14 +143,16 @@ class FuzzedGate:
         sent = time.monotonic()
         answer = await self.ledger.begin(
             self.at,
-            tool="fuzz.tell",
-            version=1,
-            repeat=self.world.repeat,
-            digest=digest,
-            request={},
-            ttl=TTL,
-            owner=run,
-            approval={"digest": digest},
+            BeginRequest(
+                tool="fuzz.tell",
+                version=1,
+                repeat=self.world.repeat,
+                digest=digest,
+                request={},
+                ttl=TTL,
+                owner=run,
+                approval={"digest": digest},
+            ),
         )
         if not isinstance(answer, Go):
             return False
@@ -164,7 +167,7 @@ class FuzzedGate:
             return False
         if end in ("nothing", "refused") or time.monotonic() - sent > TTL / 2:
             outcome = AttemptOutcome.REFUSED if end == "refused" else AttemptOutcome.NOTHING
-            await self.ledger.finish(self.at, answer.attempt, outcome)
+            await self.ledger.finish(self.at, answer.attempt, FinishRequest(outcome))
             return end == "refused"
         found = answer.ask and self.world.stands()
         if not found:
@@ -172,7 +175,9 @@ class FuzzedGate:
         if end == "killed_after":
             return False
         if end == "reply_lost":
-            await self.ledger.finish(self.at, answer.attempt, AttemptOutcome.UNKNOWN)
+            await self.ledger.finish(self.at, answer.attempt, FinishRequest(AttemptOutcome.UNKNOWN))
             return False
-        await self.ledger.finish(self.at, answer.attempt, AttemptOutcome.APPLIED, result={}, found=found)
+        await self.ledger.finish(
+            self.at, answer.attempt, FinishRequest(AttemptOutcome.APPLIED, result={}, found=found)
+        )
         return True

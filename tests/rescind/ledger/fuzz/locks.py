@@ -5,6 +5,7 @@ import random
 from contextlib import suppress
 from dataclasses import dataclass
 
+from rescind._core.ledger._requests import UndoBeginRequest
 from rescind._core.ledger._results import BlockReason, Go, UndoGo
 from rescind._core.protocol._states import OperatorAction, UndoOutcome
 from rescind.ledger import Ledger
@@ -117,7 +118,9 @@ class CompetingSaga:
 
     async def _undo(self, write: Write) -> bool:
         ledger, at = self.saga.ledger, self.saga.at(write.resource)
-        while not isinstance(admission := await ledger.undo_begin(at, ttl=600, whole=True), UndoGo):
+        while not isinstance(
+            admission := await ledger.undo_begin(at, UndoBeginRequest(ttl=600, whole=True)), UndoGo
+        ):
             await self._pause()
         await self._pause()
         later = [other for other in self.writes[self.writes.index(write) :] if other.overlaps(write)]

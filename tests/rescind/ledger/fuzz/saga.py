@@ -6,6 +6,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from rescind._core.ledger._recovery import Claimed, Extent
+from rescind._core.ledger._requests import UndoBeginRequest
 from rescind._core.ledger._results import Busy, EffectAddress, LedgerRefusal, UndoGo, Wait
 from rescind._core.protocol._keys import seal_digest
 from rescind._core.protocol._states import OperatorAction, RecordState, SagaState, UndoOutcome
@@ -42,7 +43,7 @@ class FuzzedSaga(Forward):
         await self.settled(step, epoch)
         at = self.at(step, epoch)
         for _ in range(12):
-            answer = await self.ledger.undo_begin(at, ttl=TTL, whole=whole)
+            answer = await self.ledger.undo_begin(at, UndoBeginRequest(ttl=TTL, whole=whole))
             if isinstance(answer, Busy):
                 await asyncio.sleep(answer.wait)
             elif isinstance(answer, UndoGo):

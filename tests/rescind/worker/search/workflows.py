@@ -19,6 +19,7 @@ from rescind import Catalogue, Risk
 from rescind._core.failover import _watcher
 from rescind._core.failover._ledger_calls import RestoredStep
 from rescind._core.ledger._recovery import Extent
+from rescind._core.ledger._requests import BeginRequest, FinishRequest
 from rescind._core.ledger._results import EffectAddress, LedgerRefusal
 from rescind._core.protocol._keys import seal_digest
 from rescind._core.protocol._operator_input import Action
@@ -289,16 +290,18 @@ class Workflows:
         await self._ledger.declare_pivot(pivot, seal_digest([]))
         await self._ledger.begin(
             pivot,
-            tool="pivot",
-            version=1,
-            repeat=self._worker.tool.repeats,
-            digest=_ORDER,
-            request=1,
-            ttl=9,
-            owner=_RUN,
-            origin={"run_id": _RUN},
+            BeginRequest(
+                tool="pivot",
+                version=1,
+                repeat=self._worker.tool.repeats,
+                digest=_ORDER,
+                request=1,
+                ttl=9,
+                owner=_RUN,
+                origin={"run_id": _RUN},
+            ),
         )
-        await self._ledger.finish(pivot, 1, AttemptOutcome.APPLIED, result=1)
+        await self._ledger.finish(pivot, 1, FinishRequest(AttemptOutcome.APPLIED, result=1))
 
     async def _report_failure(self) -> None:
         await self._ledger.ask(
