@@ -45,7 +45,7 @@ async def test_step_is_judged_when_its_turn_comes_and_no_lost_call_is_vouched_fo
     async def send(_server: object, _view: object, verb: Any, decision: Any) -> SimpleNamespace:
         is_bulk = is_bulk_retry(parse_operator_action(verb, decision))
         await ledger.resolve(at, OperatorAction.RETRY, who="anna", is_bulk=is_bulk)
-        sent.append((await undoing(ledger, at)).facts or {})
+        sent.append((await undoing(ledger, at)).stored_facts or {})
         return SimpleNamespace(words="sent")
 
     monkeypatch.setattr(_bulk_retry, "send_resolution", send)

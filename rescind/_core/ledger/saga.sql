@@ -168,25 +168,11 @@ begin
     return jsonb_build_object('state', this.state);
 end $$;
 
--- A step's record (`RecordedStep`), or null if it has no row. Its origin gains what only the outcome showed:
---
--- - `has_key` is the fact of that name. Without the fact, a step with a `guessed_lookup` has no key if it `is_keyless`,
---   and has one if it has a result and no unproven attempt.
--- - `is_detected` says whether a fingerprint was inferred from the result. It is left out unless the step has a
---   before-image and no unproven attempt, and has not turned off conflict detection.
--- - `keyless_lookup` and `trial_baseline` are the facts of those names, which _facts.py describes.
+-- A step's record (`RecordedStep`), or null if it has no row. Only workers of 0.11.0 read the last two members.
 create or replace function fetch_step(saga_id text, effect_key text) returns jsonb language plpgsql stable as $$
 begin
     return (
-        select jsonb_build_object('state', state, 'version', version, 'request', request, 'result', result,
-            'before', before, 'unproven', unproven, 'found', effect.found, 'call_failures', facts -> 'call_failures',
-            'origin', origin_of(effect) || jsonb_strip_nulls(jsonb_build_object(
-                'has_key', coalesce(facts -> 'has_key', case when origin ? 'guessed_lookup' then case
-                    when facts ? 'is_keyless' then 'false'::jsonb when unproven = '{}' and result is not null then 'true' end end),
-                'keyless_lookup', facts -> 'keyless_lookup', 'trial_baseline', facts -> 'trial_baseline',
-                'is_detected', case when before is not null and unproven = '{}' and detects_conflicts is not false
-                    then facts -> 'detected' is not null or (fingerprint is not null and not is_declared_id(fingerprint))
-                    end)),
-            'tries', attempt - coalesce(unmade, 0), 'is_completed', (facts ? 'is_completed') is true, 'error', error)
+        select describe_step(effect) || jsonb_build_object('tries', attempt - coalesce(unmade, 0),
+            'call_failures', facts -> 'call_failures', 'is_completed', (facts ? 'is_completed') is true)
         from effect where key = effect_key and saga = saga_id);
 end $$;

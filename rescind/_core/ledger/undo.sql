@@ -249,14 +249,9 @@ begin
         end if;
         become.undo_try := was.undo_try + 1;
         become.undo_landing := in_seconds(ttl);
-        answer := jsonb_build_object(
+        answer := describe_step(become) || jsonb_build_object(
             'answer', 'go', 'attempt', become.undo_try, 'tries', become.undo_try - coalesce(become.undo_unmade, 0),
-            'request', was.request, 'before', was.before, 'origin', origin_of(was), 'conflict', become.conflict_saga,
-            'result', was.result, 'unproven', was.unproven, 'tool', was.tool, 'version', was.version,
-            'found', was.found, 'dirty', was.dirty, 'unanswered_for', seconds_unanswered(was),
-            -- Workers get durations instead of times, so `unknown_undo` gains `seconds_ago` if it exists.
-            'facts', coalesce(jsonb_set(become.facts, '{unknown_undo,seconds_ago}', to_jsonb(
-                extract(epoch from clock_timestamp() - (become.facts #>> '{unknown_undo,at}')::timestamptz))), become.facts),
+            'conflict', become.conflict_saga,
             'copy_wait', seconds_until(coalesce((was.facts ->> 'copy_deadline')::timestamptz, '-infinity')),
             'is_baseline_stale', case when was.before is null or was.facts ? 'undo' then false else is_baseline_stale(was) end,
             'reason', coalesce(own_reason, case when not this.undo_reason ? 'is_partial' then this.undo_reason end),
@@ -311,6 +306,21 @@ begin
         entered := store('record_facts', entered, entered, was, become);
     end if;
     return jsonb_build_object('state', was.state);
+end $$;
+
+-- The same, with the answer of a `FactRecorded`. If it `checks_equal_calls`, the undo that follows a compensation's return
+-- usually needs no `list_equal_calls`.
+create or replace function record_facts(
+    saga_id text, effect_key text, fact text, fact_value jsonb, checks_equal_calls boolean
+) returns jsonb language plpgsql as $$
+declare
+    answer jsonb := record_facts(saga_id, effect_key, fact, fact_value);
+begin
+    if not checks_equal_calls then
+        return answer;
+    end if;
+    return answer || jsonb_build_object(
+        'is_only_such_call', not exists (select from equal_calls(known_effect(saga_id, effect_key))));
 end $$;
 
 -- The seconds since the step's first journal entry. Only an undo that its provider has declined asks for them.

@@ -27,7 +27,8 @@ from rescind._core.contract._tool import AnyTool
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._recovery import EffectOutline, SagaOutline, UndoRequest, WorkflowEffect
 from rescind._core.ledger._report import strip_namespace
-from rescind._core.ledger._results import OutstandingEffectRow, RecordedStep, UndoGo
+from rescind._core.ledger._results import OutstandingEffectRow
+from rescind._core.ledger._step_row import RecordedStep, UndoGo
 from rescind._core.own_undo._matching import (
     ArgumentDigests,
     CompensationCall,
@@ -170,22 +171,22 @@ def drop_unrelated_overlap(tool: AnyTool, admission: UndoGo) -> UndoGo:
 
     If one of them is only `Overlap.POSSIBLE`, set `doubtful_call`. This changes the returned copy, and not the ledger.
     """
-    facts = dict(admission.facts) if isinstance(admission.facts, dict) else {}
     declared = find_declaration(tool.name)
-    calls = cast("list[ArgumentDigests | None]", facts.get("overlapping_arguments"))
+    calls = cast("list[ArgumentDigests | None]", admission.facts.overlapping_arguments)
     if not (calls and declared):
         return admission
     undo = StepUndo(declared, admission.request, admission.result, tool)
     overlaps = {undo.compare_digests(call) if call else Overlap.PRESUMED for call in calls}
     if Overlap.PRESUMED in overlaps:
         return admission
-    doubtful = facts["overlapping_call"] if Overlap.POSSIBLE in overlaps else None
-    return replace(admission, facts=facts | {"overlapping_call": None, "doubtful_call": doubtful})
+    doubtful = admission.facts.overlapping_call if Overlap.POSSIBLE in overlaps else None
+    facts = (admission.stored_facts or {}) | {"overlapping_call": None, "doubtful_call": doubtful}
+    return replace(admission, stored_facts=facts)
 
 
 def add_overlap_doubt(tool: AnyTool, admission: UndoGo, restoration: Restoration) -> Restoration:
     """Grade an undo as unverified if the workflow's own call may have undone some of the step already."""
-    name = admission.facts.get("doubtful_call") if isinstance(admission.facts, dict) else None
+    name = admission.facts.doubtful_call
     if not name or tool.undoes_remainder or restoration.grade in (Grade.NOTHING, Grade.RESIDUE):
         return restoration
     return Restoration.unverified(

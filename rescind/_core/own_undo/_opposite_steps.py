@@ -27,7 +27,7 @@ from pydantic import JsonValue
 from rescind._core.contract._models import Grade
 from rescind._core.ledger._errors import LedgerUnavailable
 from rescind._core.ledger._recovery import WorkflowEffect
-from rescind._core.ledger._results import RecordedStep, UndoGo
+from rescind._core.ledger._step_row import StepRow
 from rescind._core.own_undo._matching import (
     CompensationCall,
     Overlap,
@@ -53,9 +53,7 @@ class EarlierUndo(NamedTuple):
     is_certain: bool
 
 
-async def find_overlap_facts(
-    runtime: WorkerRuntime, step: StepRef, stored: UndoGo | RecordedStep
-) -> dict[str, JsonValue]:
+async def find_overlap_facts(runtime: WorkerRuntime, step: StepRef, stored: StepRow) -> dict[str, JsonValue]:
     """Derive a step's `overlapping_call` or `doubtful_call` from later opposite steps. Neither is stored."""
     declared = find_declaration(step.tool)
     derived = dict[str, JsonValue]()

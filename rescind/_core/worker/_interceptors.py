@@ -9,7 +9,8 @@ import logging
 import traceback
 from collections.abc import Collection
 from contextlib import nullcontext
-from typing import Any
+from functools import partial
+from typing import Any, TypeGuard
 
 from temporalio import activity, client
 from temporalio.exceptions import ApplicationError
@@ -40,8 +41,13 @@ from rescind._core.protocol._payloads import (
     is_saga_payload,
 )
 from rescind._core.protocol._remote_calls import UNDECLARED_CALL_HEADER, UNREGISTERED_FAILURE_TYPES
+from rescind._core.protocol._saga_activities import CompensateInput
 from rescind._core.worker._admission import admit_attempt
-from rescind._core.worker._application_calls import FIND_WRAPPER_ATTRIBUTE, WrapperInterceptor
+from rescind._core.worker._application_calls import (
+    ADAPTED_WRAPPER_ATTRIBUTE,
+    FIND_WRAPPER_ATTRIBUTE,
+    WrapperInterceptor,
+)
 from rescind._core.worker._attempt import HeartbeatRelay, get_activity_state, start_activity_state
 from rescind._core.worker._backoff import correct_backoff
 from rescind._core.worker._direct_calls import build_direct_call_error
@@ -133,6 +139,10 @@ class _OuterInbound(WrapperInterceptor):
         """Capture the headers of a forward activity, or restore them for an activity that handles its step later."""
         if isinstance(params, ForwardInput):
             self._root.headers.capture(call.headers)
+        elif _is_adapted_undo(params, call.fn) and self._root.headers.can_restore_late(params, call.headers):
+            get_activity_state().restore_headers = partial(
+                self._root.headers.restore_from, received=call.headers
+            )
         elif isinstance(params, StepRef) and params.saga and not isinstance(params, _APPROVAL_INPUTS):
             headers = await self._root.headers.restore(params, call.headers)
             # An interceptor that requires a missing header would prevent the escalation.
@@ -148,6 +158,11 @@ class _OuterInbound(WrapperInterceptor):
             with override_info(info):
                 return await self.proceed(dataclasses.replace(call, headers=headers))
         return await self.proceed(call)
+
+
+def _is_adapted_undo(params: object, function: object) -> TypeGuard[CompensateInput]:
+    """Return whether this is an undo that the application's interceptors see only once it has been admitted."""
+    return isinstance(params, CompensateInput) and hasattr(function, ADAPTED_WRAPPER_ATTRIBUTE)
 
 
 def _is_direct_tool_call(function: object, params: object) -> bool:

@@ -33,7 +33,8 @@ from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.contract._models import Applied, Receipt
 from rescind._core.contract._tool import AnyTool
 from rescind._core.contract._tool_names import format_tool_name
-from rescind._core.ledger._results import EffectAddress, RecordedStep
+from rescind._core.ledger._results import EffectAddress
+from rescind._core.ledger._step_row import RecordedStep
 from rescind._core.protocol._formatting import escape_markdown
 from rescind._core.protocol._payloads import StepFacts, StepRef, truncate_summary
 from rescind._core.protocol._states import RecordState

@@ -233,11 +233,24 @@ class OriginHeaders:
                 del self._local_headers[next(iter(self._local_headers))]
 
     async def restore(self, step: StepRef, received: Mapping[str, Payload]) -> Mapping[str, Payload]:
-        """Load the step's origin into the activity's state, and return the headers to run with.
+        """Read the step's origin from the ledger, and restore it with `restore_from`."""
+        return await self.restore_from(await self._fetch_origin(step), received)
+
+    def can_restore_late(self, step: StepRef, received: Mapping[str, Payload]) -> bool:
+        """Return whether an undo can wait for the origin that comes with its admission, which saves a ledger call.
+
+        That is right in any case, but reading headers from a long history would take from the admitted attempt's time.
+        A step rarely has such headers if its own workflow undoes it, and sends none.
+        """
+        return step.epoch == 0 and not any(map(self._is_context, received))
+
+    async def restore_from(
+        self, origin: StepOrigin | None, received: Mapping[str, Payload]
+    ) -> Mapping[str, Payload]:
+        """Put the step's origin into the activity's state, and return the headers to run with.
 
         Headers that cannot be restored are listed in the state's `missing_headers`, which prevents any call.
         """
-        origin = await self._fetch_origin(step)
         if origin is None:
             return received
         state = get_activity_state()

@@ -29,9 +29,9 @@ from rescind._core.contract._models import Call, Receipt
 from rescind._core.contract._sensitive import track_secrets
 from rescind._core.contract._serialization import dump_request, parse_stored_model, strip_computed_fields
 from rescind._core.contract._tool import AnyTool
-from rescind._core.ledger._results import Fenced, RecordedStep, UndoGo
+from rescind._core.ledger._step_row import StepRow
 from rescind._core.protocol._keys import provider_key, provider_undo_key
-from rescind._core.protocol._payloads import RESULT_VERSION_KEY, ForwardInput, StepOrigin, parse_origin
+from rescind._core.protocol._payloads import RESULT_VERSION_KEY, ForwardInput, StepOrigin
 from rescind._core.worker._attempt import LOST_BEFORE_IMAGE, LOST_BEFORE_IMAGE_MESSAGE, AttemptContext
 from rescind._core.worker._failures import TooLate, contract_broken_error, truncated_message
 from rescind._core.worker._origin import explain_missing_context
@@ -243,16 +243,18 @@ class StoredStep:
     earlier_origin: StepOrigin | None = None
 
 
-def to_stored_step(key: str, row: UndoGo | Fenced | RecordedStep) -> StoredStep:
+def to_stored_step(key: str, row: StepRow) -> StoredStep:
     """Convert the result of a ledger call."""
-    origin: Any = row.origin or {}  # has the version of a rebuilt step until a worker completes that step
+    origin: Any = (
+        row.stored_origin or {}
+    )  # has the version of a rebuilt step until a worker completes that step
     return StoredStep(
         key=key,
         version=row.version or origin.get("version") or 1,
         request=row.request,
         result=row.result,
         before=row.before,
-        origin=parse_origin(row.origin),
+        origin=row.origin,
     )
 
 

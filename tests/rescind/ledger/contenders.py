@@ -7,7 +7,8 @@ from typing import Any
 from rescind._core.contract._models import Repeat
 from rescind._core.ledger._recovery import Claimed, Extent
 from rescind._core.ledger._requests import BeginRequest, FinishRequest, UndoBeginRequest
-from rescind._core.ledger._results import Blocked, EffectAddress, Go, Sealed, StepIsolation, UndoDone, UndoGo
+from rescind._core.ledger._results import Blocked, EffectAddress, Go, Sealed, StepIsolation, UndoDone
+from rescind._core.ledger._step_row import UndoGo
 from rescind._core.protocol._keys import seal_digest
 from rescind._core.protocol._states import UndoOutcome
 from rescind.evidence._classification import AttemptOutcome

@@ -38,16 +38,8 @@ from rescind._core.ledger._forward_sagas import ForwardSagas
 from rescind._core.ledger._operator_calls import LookupFinding
 from rescind._core.ledger._recovery import Claimed
 from rescind._core.ledger._report import build_report_from_ledger
-from rescind._core.ledger._results import (
-    Blocked,
-    Busy,
-    EffectAddress,
-    Go,
-    LedgerRefusal,
-    StepIsolation,
-    UndoGo,
-    Wait,
-)
+from rescind._core.ledger._results import Blocked, Busy, EffectAddress, Go, LedgerRefusal, StepIsolation, Wait
+from rescind._core.ledger._step_row import UndoGo
 from rescind._core.ledger._waiters import Waiter, WaitingSagas
 from rescind._core.protocol._keys import seal_digest
 from rescind._core.protocol._operator_input import Identity

@@ -7,7 +7,8 @@ from pydantic import JsonValue
 
 from rescind._core.contract._models import Repeat
 from rescind._core.ledger._requests import BeginRequest, FinishRequest, SettleRequest, UndoBeginRequest
-from rescind._core.ledger._results import Blocked, Busy, EffectAddress, Go, LedgerRefusal, Replay, UndoGo
+from rescind._core.ledger._results import Blocked, Busy, EffectAddress, Go, LedgerRefusal, Replay
+from rescind._core.ledger._step_row import UndoGo
 from rescind._core.protocol._states import RecordState, UndoOutcome
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import Ledger

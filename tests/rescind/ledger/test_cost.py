@@ -55,12 +55,12 @@ async def test_every_reader_gets_the_origin_that_was_given(ledger: Ledger, execu
     view = await ledger.show(at.saga)
     entry = view.journal[0].body["effect"]
     read = [
-        view.effects[0],
-        await ledger.fetch_step(at),
-        await ledger.fence(at),
-        *await ledger.unwind(at.saga, 0),
+        view.effects[0].origin,
+        (await ledger.fetch_step(at)).stored_origin,
+        (await ledger.fence(at)).stored_origin,
+        *(each.origin for each in await ledger.unwind(at.saga, 0)),
     ]
-    assert [each.origin for each in read] == [origin] * 4
+    assert read == [origin] * 4
     assert (entry["origin"], entry["saga"], pack_origin(origin, at).keys()) == (origin, at.saga, stored)
     assert (await ledger.verify(at.saga)).differences == []
 

@@ -129,7 +129,7 @@ async def test_stored_headers_are_encrypted_and_origin_stays_readable(dsn: str, 
                 origin=origin,
             ),
         )
-        assert (await ledger.fence(at)).origin == origin
+        assert (await ledger.fence(at)).stored_origin == origin
     assert read_row(dsn, at, "origin ->> 'task_queue', strpos(e::text, 'PLANTED')") == ("orders", 0)
 
 

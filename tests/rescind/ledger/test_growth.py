@@ -10,7 +10,8 @@ import pytest
 from benchmarks.ledger_growth import HISTORIES, LONG_SAGAS, Probe, Reads, open_probe
 from rescind._core.contract._models import Repeat
 from rescind._core.ledger._requests import BeginRequest, FinishRequest, UndoBeginRequest
-from rescind._core.ledger._results import EffectAddress, StepIsolation, UndoGo
+from rescind._core.ledger._results import EffectAddress, StepIsolation
+from rescind._core.ledger._step_row import UndoGo
 from rescind._core.protocol._states import UndoOutcome
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import Ledger

@@ -9,8 +9,9 @@ import pytest
 
 from rescind._core.ledger._operator_calls import LookupFinding
 from rescind._core.ledger._requests import UndoBeginRequest
-from rescind._core.ledger._results import EffectAddress, Go, Refusal, UndoGo
+from rescind._core.ledger._results import EffectAddress, Go, Refusal
 from rescind._core.ledger._routes import WorkerRoute
+from rescind._core.ledger._step_row import UndoGo
 from rescind._core.protocol._operator_input import AcceptedProof, Identity, IdentityMethod
 from rescind._core.protocol._states import GateState, OperatorAction
 from rescind.ledger import Ledger

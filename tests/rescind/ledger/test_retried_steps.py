@@ -18,4 +18,4 @@ async def test_absence_before_the_call_is_kept_only_for_the_same_request(ledger,
 
     assert isinstance(retry, Go)
     await ledger.finish(at, retry.attempt, FinishRequest(AttemptOutcome.APPLIED, result={"id": 1}))
-    assert ("was_absent" in ((await undoing(ledger, at)).facts or {})) is is_kept
+    assert ("was_absent" in ((await undoing(ledger, at)).stored_facts or {})) is is_kept

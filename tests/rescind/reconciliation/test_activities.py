@@ -232,7 +232,7 @@ async def test_confirmed_id_of_a_keyless_call_is_recorded_and_decides_no_conflic
     admission = await stage.ledger.undo_begin(sagas[0].at(1), UndoBeginRequest(ttl=1, whole=False))
 
     assert admission.conflict is None
-    assert ("found_id" in (admission.facts or {})) is (is_keyed is False)
+    assert ("found_id" in (admission.stored_facts or {})) is (is_keyed is False)
 
 
 async def test_step_cannot_be_declared_absent_while_an_attempt_is_in_flight(stage: Stage) -> None:

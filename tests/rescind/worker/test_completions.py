@@ -6,7 +6,7 @@ import pytest
 
 from rescind import Unknown
 from rescind._core.adapters._lookup import Baseline, dump_baseline
-from rescind._core.ledger._results import Fenced
+from rescind._core.ledger._step_row import Fenced
 from rescind._core.protocol._evidence import Finding
 from rescind._core.protocol._payloads import SettleInput
 from rescind._core.protocol._states import RecordState

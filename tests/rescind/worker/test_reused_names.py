@@ -9,6 +9,7 @@ from temporalio import activity
 
 from rescind import Unknown, undoable
 from rescind._core.adapters._lookup import Baseline, dump_baseline
+from rescind._core.ledger._step_row import StepRow
 from rescind._core.protocol._evidence import Finding
 from rescind._core.worker._lookup import Sighting
 from rescind._core.worker._reused_names import _adds_only_id, describe_new_name, list_replaced_steps
@@ -48,9 +49,7 @@ def by_result(_: Any, result: Any) -> Any:
 def record(value: Any = None, region: str = "eu", version: int = 1) -> Any:
     """Return the row of a step that created the bucket `logs`."""
     request = {"name": "logs", "region": region}
-    return SimpleNamespace(
-        version=version, request=request, result={"value": value}, before=None, origin=None
-    )
+    return StepRow(state="applied", version=version, request=request, result={"value": value}, before=None)
 
 
 def describe(tool: Any, value: Any, baseline: Baseline | None = ABSENT) -> Any:

@@ -10,7 +10,7 @@ from rescind._core._timings import TIMINGS
 from rescind._core.adapters._activity_context import ProvidedKey
 from rescind._core.adapters._lookup import Baseline, dump_baseline
 from rescind._core.adapters._step_kind import get_step_kind
-from rescind._core.ledger._results import UndoGo
+from rescind._core.ledger._step_row import UndoGo
 from rescind._core.protocol._evidence import Declared, Finding
 from rescind._core.protocol._payloads import StepFacts, UndoInput, build_undo_spec
 from rescind._core.protocol._undo_facts import AttemptFacts, LedgerFacts, LookupFacts, ToolFacts, UndoFacts
@@ -57,9 +57,19 @@ def collect(*, declared=None, sighting=NO_SIGHTING, origin=(), params=(), calls=
     if origin is not None:
         ids = dict.fromkeys(("task_queue", "workflow_id", "run_id", "workflow_type", "activity_id"), "x")
         origin = ids | {"undo": build_undo_spec(step), "risk": step.risk} | dict(origin)
-    admission = replace(
-        UndoGo(1, {"order": "7"}, None, {"value": "p1"}, (), step.name, 1), origin=origin, **row
-    )
+    usual = {
+        "state": "undoing",
+        "request": {"order": "7"},
+        "before": None,
+        "result": {"value": "p1"},
+        "version": 1,
+    }
+    row |= {
+        "stored_origin": origin,
+        "stored_facts": row.pop("facts", None),
+        "has_second_effect": row.pop("dirty", False),
+    }
+    admission = UndoGo(attempt=1, tool=step.name, **usual | row)
     params = UndoInput(
         saga="order/run",
         epoch=0,

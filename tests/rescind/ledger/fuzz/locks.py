@@ -6,7 +6,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from rescind._core.ledger._requests import UndoBeginRequest
-from rescind._core.ledger._results import BlockReason, Go, UndoGo
+from rescind._core.ledger._results import BlockReason, Go
+from rescind._core.ledger._step_row import UndoGo
 from rescind._core.protocol._states import OperatorAction, UndoOutcome
 from rescind.ledger import Ledger
 from tests.rescind.ledger.contenders import Contender

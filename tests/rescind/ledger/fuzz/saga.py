@@ -7,7 +7,8 @@ from dataclasses import dataclass
 
 from rescind._core.ledger._recovery import Claimed, Extent
 from rescind._core.ledger._requests import UndoBeginRequest
-from rescind._core.ledger._results import Busy, EffectAddress, LedgerRefusal, UndoGo, Wait
+from rescind._core.ledger._results import Busy, EffectAddress, LedgerRefusal, Wait
+from rescind._core.ledger._step_row import UndoGo
 from rescind._core.protocol._keys import seal_digest
 from rescind._core.protocol._states import OperatorAction, RecordState, SagaState, UndoOutcome
 from rescind.ledger import IllegalTransition, TakenOver
