@@ -8,7 +8,7 @@ from temporalio import activity
 
 from activities._bookings import BookingClient, IsoDate, classify_booking_error
 from activities._http import identify_by_url
-from rescind import Request, Restoration, Result, idempotency_key, undoable
+from rescind import Applied, Request, Restoration, Result, idempotency_key, undoable
 
 AIRLINE = BookingClient("the airline", "flights_url")
 
@@ -39,10 +39,12 @@ async def book_seats(request: BookFlight) -> FlightBooking:
     return booking.to_result(FlightBooking, flight=request.flight)
 
 
-async def find_seats(request: BookFlight) -> FlightBooking | None:
-    """Return the booking that this step made, or None."""
+async def find_seats(request: BookFlight) -> Applied[FlightBooking] | None:
+    """Return the booking that this step made, or None. A booking is all of the step's work, so it is not partial."""
     booking = await AIRLINE.find_by_key(idempotency_key())
-    return booking.to_result(FlightBooking, flight=request.flight) if booking else None
+    if booking is None:
+        return None
+    return Applied(result=booking.to_result(FlightBooking, flight=request.flight), partial=False)
 
 
 @activity.defn

@@ -8,7 +8,7 @@ from temporalio import activity
 
 from activities._bookings import BookingClient, IsoDate, classify_booking_error
 from activities._http import identify_by_url
-from rescind import Request, Restoration, Result, idempotency_key, undoable
+from rescind import Applied, Request, Restoration, Result, idempotency_key, undoable
 
 SUPPLIER = BookingClient("the hotel supplier", "hotels_url")
 BLIND_SUPPLIER = BookingClient("the hotel supplier without idempotency keys", "hotels_url", "blind/bookings")
@@ -44,10 +44,12 @@ async def book_stay(request: BookRoom) -> RoomBooking:
     return booking.to_result(RoomBooking, hotel=request.hotel)
 
 
-async def find_stay(request: BookRoom) -> RoomBooking | None:
-    """Return the booking that this step made, or None."""
+async def find_stay(request: BookRoom) -> Applied[RoomBooking] | None:
+    """Return the booking that this step made, or None. A booking is all of the step's work, so it is not partial."""
     booking = await SUPPLIER.find_by_key(idempotency_key())
-    return booking.to_result(RoomBooking, hotel=request.hotel) if booking else None
+    if booking is None:
+        return None
+    return Applied(result=booking.to_result(RoomBooking, hotel=request.hotel), partial=False)
 
 
 @activity.defn

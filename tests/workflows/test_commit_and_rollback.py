@@ -6,6 +6,9 @@ import pytest
 
 from embedded.world import difference
 from rescind import get_saga_report
+from rescind._core.protocol._payloads import Notice, NoticeText
+from rescind._core.protocol._system_workflows import notice_id
+from rescind._core.temporal_reads._workflow_status import describe_workflow_or_none
 from tests.workflows.business import Business, new_environment, new_order, new_trip, report_of, states
 from workflows.book_trip import BookTrip, Trip
 from workflows.fulfil_order import FulfilOrder
@@ -69,6 +72,22 @@ async def test_trip_books_flight_and_rooms_and_sends_one_mail(business: Business
     assert len(set(done.rooms)) == 3
     (mail,) = await business.sandbox.mails(wanted.email)
     assert all(room in mail["text"] for room in done.rooms)
+
+
+@pytest.mark.parametrize(("call", "step"), [("flights.book", "book_seats#1"), ("hotels.book", "book_stay#1")])
+async def test_booking_whose_responses_are_all_lost_alerts_nobody(
+    business: Business, call: str, step: str
+) -> None:
+    wanted = new_trip("Grand")
+    await business.sandbox.inject_fault(call, "drop_after", calls=None, contains=wanted.hotels[0].guest)
+    running = await business.start(BookTrip.run, wanted)
+    await running.result()
+    assert await business.count_bookings(wanted) == {"flights": 1, "hotels": 1, "blind": 0}
+    report = await get_saga_report(running)
+    assert [each.step for each in report.steps if each.recovered_by_lookup] == [step]
+    cause = NoticeText(key=f"unanswered-calls/{step}", what="", world="", to_do="")
+    alert = notice_id(Notice(saga=report.saga, task_queue=business.task_queue, cause=cause))
+    assert await describe_workflow_or_none(business.client, alert) is None
 
 
 async def test_input_without_a_version_keeps_its_steps_and_logs_them(
