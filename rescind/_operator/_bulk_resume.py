@@ -12,8 +12,9 @@ from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._search import SagaSearch
 from rescind._core.temporal_reads._workflow_status import describe_owner_workflow
 from rescind._operator._bulk_run import DEFAULT_CONCURRENCY, BulkResult, BulkRun
-from rescind._operator._connection import Server, find_unpolled_task_types
+from rescind._operator._connection import Server
 from rescind._operator._errors import ExitCode, Stopped
+from rescind._operator._pollers import find_unpolled_task_types
 from rescind._operator._resume import (
     ChangedCall,
     RequestChanged,

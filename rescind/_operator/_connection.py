@@ -1,13 +1,11 @@
 """Connects to Temporal and checks task queues for workers."""
 
 import asyncio
-import os
 import re
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Literal, TypeAlias
+from typing import TypeAlias
 from urllib.parse import quote
 
 from temporalio.client import Client, Plugin
@@ -17,23 +15,13 @@ from temporalio.envconfig import ClientConfigProfile
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core.encryption._config import EncryptionConfig
-from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._discovery import use_local_dev_servers
 from rescind._core.temporal_reads._namespace import fetch_namespace_id
-from rescind._core.temporal_reads._presence import has_workers
 from rescind._operator._errors import ExitCode, Stopped
 
 DEFAULT_ADDRESS = "localhost:7233"
 CONNECT_TIMEOUT_SECONDS = 8.0  # so that a command reports an unreachable server within ten seconds
 RPC_TIMEOUT = timedelta(seconds=8)
-# Twice the SDK's 70-second long poll, plus a margin for clock skew.
-MAX_POLLER_AGE = timedelta(minutes=3)
-# A worker reports that it is running slightly before the server sees its first poll.
-_POLLER_RECHECKS = 4
-_POLLER_RECHECK_SECONDS = 0.5
-_ROUTE_TIMEOUT_SECONDS = 3.0
-
-_TaskType: TypeAlias = Literal["workflow", "activity"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,35 +127,6 @@ def _build_unreachable_error(address: str, reason: str) -> Stopped:
 def _extract_error_message(error: Exception) -> str:
     messages = re.findall(r'(?:message|error): "([^"]+)"', str(error))
     return str(messages[-1] if messages else error)
-
-
-async def recheck_unpolled_task_types(client: Client, task_queue: str, dsn: str | None = None) -> list[str]:
-    """Like `find_unpolled_task_types`, but first wait briefly for a worker that has just started."""
-    for _ in range(_POLLER_RECHECKS):
-        if not await find_unpolled_task_types(client, task_queue, dsn):
-            return []
-        await asyncio.sleep(_POLLER_RECHECK_SECONDS)
-    return await find_unpolled_task_types(client, task_queue, dsn)
-
-
-async def find_unpolled_task_types(client: Client, task_queue: str, dsn: str | None = None) -> list[str]:
-    """Return the task types (`workflow`, `activity`) for which the queue has no worker, not even a busy one.
-
-    A killed worker still counts for up to three minutes. `dsn` defaults to `RESCIND_LEDGER_DSN`. If the ledger cannot
-    be read, only pollers count.
-    """
-    from rescind._operator._find_saga import open_ledger  # noqa: PLC0415  (it imports this module)
-
-    async def select_idle(types: Sequence[_TaskType], ledger: Ledger | None) -> list[_TaskType]:
-        checks = (has_workers(client, ledger, task_queue, kind, within=MAX_POLLER_AGE) for kind in types)
-        return [kind for kind, found in zip(types, await asyncio.gather(*checks), strict=True) if not found]
-
-    if idle := await select_idle(("workflow", "activity"), None):
-        with suppress(Stopped, TimeoutError):
-            dsn = dsn or os.environ.get("RESCIND_LEDGER_DSN")
-            async with asyncio.timeout(_ROUTE_TIMEOUT_SECONDS), open_ledger(dsn) as ledger:
-                idle = await select_idle(idle, ledger)
-    return list(idle)
 
 
 async def _require_namespace(client: Client) -> None:

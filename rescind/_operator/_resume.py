@@ -35,8 +35,9 @@ from rescind._core.resume._workflow import ResumeSagaInput, ResumeSagaWorkflow
 from rescind._core.saga._registry import REQUEST_CHECKSUMS_QUERY
 from rescind._core.temporal_reads._run_history import read_run
 from rescind._core.temporal_reads._workflow_status import describe_owner_workflow, describe_workflow
-from rescind._operator._connection import Server, recheck_unpolled_task_types
+from rescind._operator._connection import Server
 from rescind._operator._errors import ExitCode, Stopped
+from rescind._operator._pollers import recheck_unpolled_task_types
 from rescind._operator._submit import (
     MAX_REQUESTS_SEARCHED,
     find_failure_type,

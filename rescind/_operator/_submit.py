@@ -39,14 +39,10 @@ from rescind._core.recovery._release_locks import RELEASE_LOCKS_WORKFLOW, Releas
 from rescind._core.temporal_reads._presence import has_workers
 from rescind._core.temporal_reads._workflow_status import describe_owner_workflow
 from rescind._core.worker._versions import lacks_current_version
-from rescind._operator._connection import (
-    RPC_TIMEOUT,
-    Server,
-    find_unpolled_task_types,
-    recheck_unpolled_task_types,
-)
+from rescind._operator._connection import RPC_TIMEOUT, Server
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import open_ledger
+from rescind._operator._pollers import find_unpolled_task_types, recheck_unpolled_task_types
 from rescind.approvals import Verdict
 from rescind.ledger import Ledger
 from rescind.reconciliation import Action, Answer

@@ -22,9 +22,9 @@ from rescind._core.ledger._search import SagaSearch
 from rescind._core.temporal_reads._namespace import fetch_namespace_id
 from rescind._core.temporal_reads._workflow_status import describe_workflow_or_none
 from rescind._operator._cases import format_count, get_namespace_id, list_cases
-from rescind._operator._connection import find_unpolled_task_types
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import open_ledger
+from rescind._operator._pollers import find_unpolled_task_types
 from rescind.cli._exit import leave, report_error
 from rescind.cli._options import HelpPanel, JsonOption, print_json
 from rescind.cli._terminal import Text

@@ -11,8 +11,9 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core.protocol._formatting import escape_markdown, format_command
 from rescind._core.protocol._payloads import truncate_summary
-from rescind._operator._connection import RPC_TIMEOUT, Server, recheck_unpolled_task_types, server_from_client
+from rescind._operator._connection import RPC_TIMEOUT, Server, server_from_client
 from rescind._operator._errors import ExitCode, Stopped
+from rescind._operator._pollers import recheck_unpolled_task_types
 from rescind._operator._saga_result import FinishedSaga
 from rescind.cli._next_commands import format_commands_after_run
 from rescind.cli._rerun_guard import confirm_rerun

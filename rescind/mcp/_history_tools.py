@@ -14,8 +14,9 @@ from rescind._core.protocol._status import SagaStatus
 from rescind.history import MAX_CHANGES, Change, HistoryQuery, fetch_changes
 from rescind.ledger import LedgerError
 from rescind.mcp._clients import ClientIndex
+from rescind.mcp._connection import Connection
 from rescind.mcp._inspector import Inspector
-from rescind.mcp._recorder import Connection, Recorder
+from rescind.mcp._recorder import Recorder
 from rescind.mcp._records import CHANGE_ID_PATTERN, BackendRecord, UpstreamFolder, compute_digest, get_session
 from rescind.mcp._responses import CallRejected, JsonObject, ToolCall, build_result, shorten
 from rescind.mcp._scheduler import Scheduler

@@ -13,7 +13,8 @@ from temporalio.exceptions import ApplicationError
 from rescind import Grade, Risk
 from rescind._core.ledger._views import EffectView
 from rescind.history import MAX_CHANGES, Change, UndoChangesInput, UndoStatus
-from rescind.mcp._recorder import Connection, Recorder
+from rescind.mcp._connection import Connection
+from rescind.mcp._recorder import Recorder
 from rescind.mcp._resources import save_state
 from rescind.mcp._responses import shorten
 from rescind.mcp._scheduler import Scheduler

@@ -3,30 +3,24 @@
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from temporalio import activity
-from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.workflowservice.v1 import (
     DescribeNamespaceRequest,
-    DescribeWorkflowExecutionRequest,
-    DescribeWorkflowExecutionResponse,
 )
 from temporalio.client import Client
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 from rescind import Tool
-from rescind.ledger import Ledger
 from rescind.mcp._backend import Backend, BackendUnavailableError, describe_startup, open_backend
+from rescind.mcp._connection import Connection
 from rescind.mcp._records import format_task_queue, format_workflow_prefix
 from rescind.mcp._upstream import describe_error
 from rescind.mcp._workflows import ChangeWorkflow, InspectWorkflow, UndoWorkflow
+from rescind.mcp._write_guard import WriteGuard
 from rescind.recovery import Sweeping
-
-if TYPE_CHECKING:
-    from rescind.mcp._write_guard import WriteGuard
 
 _LOG = logging.getLogger(__name__)
 
@@ -35,22 +29,6 @@ _SHUTDOWN_GRACE = timedelta(seconds=20)
 
 _STICKY_TIMEOUT = timedelta(seconds=1)
 """How long a workflow waits for a killed proxy before another one takes over."""
-
-
-@dataclass(frozen=True)
-class Connection:
-    """Temporal and the ledger, while the worker runs."""
-
-    backend: Backend
-    client: Client
-    ledger: Ledger
-    namespace_id: str
-
-    async def describe(self, workflow_id: str) -> DescribeWorkflowExecutionResponse:
-        """Describe a workflow. Unlike the SDK's method, this works for a status that the SDK does not know."""
-        execution = WorkflowExecution(workflow_id=workflow_id)
-        request = DescribeWorkflowExecutionRequest(namespace=self.client.namespace, execution=execution)
-        return await self.client.workflow_service.describe_workflow_execution(request, retry=True)
 
 
 @activity.defn(name="rescind.mcp_keep_polling")

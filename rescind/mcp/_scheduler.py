@@ -26,7 +26,7 @@ from rescind._core.ledger._views import EffectView, SagaView
 from rescind._core.protocol._states import UndoOutcome
 from rescind._core.temporal_reads._workflow_status import is_workflow_open
 from rescind.evidence._classification import AttemptOutcome
-from rescind.mcp._recorder import Connection
+from rescind.mcp._connection import Connection
 from rescind.mcp._records import format_workflow_prefix
 from rescind.mcp._sources import ToolSource
 from rescind.mcp._write_lock import Roster, WriteLock

@@ -30,7 +30,7 @@ from rescind._core.ledger._results import EffectAddress
 from rescind.evidence import Refused
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import LedgerError
-from rescind.mcp._recorder import Connection
+from rescind.mcp._connection import Connection
 from rescind.mcp._records import format_workflow_prefix, get_session
 from rescind.mcp._responses import JsonObject, ToolCall
 from rescind.mcp._scheduler import Scheduler, ServerBusy

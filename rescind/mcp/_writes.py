@@ -15,7 +15,8 @@ from temporalio.service import RPCError, RPCStatusCode
 from rescind import RescindError
 from rescind._core.contract._errors import get_cause_message
 from rescind.ledger import LedgerError
-from rescind.mcp._recorder import Connection, Recorder
+from rescind.mcp._connection import Connection
+from rescind.mcp._recorder import Recorder
 from rescind.mcp._records import UpstreamFolder, compute_digest
 from rescind.mcp._responses import CallRejected, JsonObject, ToolCall, add_note, build_error, build_text_block
 from rescind.mcp._sources import ToolSource

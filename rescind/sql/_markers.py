@@ -29,7 +29,8 @@ from rescind import (
 )
 from rescind.evidence import NOTHING, Evidence, Refused, Unproven, postgres
 from rescind.sql import _table
-from rescind.sql._transaction import ENDED_MESSAGE, Transaction, is_nesting_error, open_transaction
+from rescind.sql._open_transaction import open_transaction
+from rescind.sql._transaction import ENDED_MESSAGE, Transaction, is_nesting_error
 
 _CONTENTION_SQLSTATES = ("40001", "40P01")
 _MAX_TRANSACTIONS = 5

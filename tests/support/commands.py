@@ -25,7 +25,7 @@ from tests.support.forked import CommandResult
 LONG_DEADLINES = {
     "rescind._core.alerts._facts._TIMEOUT_SECONDS": 60,
     "rescind._core.temporal_reads._namespace._RPC_TIMEOUT": timedelta(seconds=60),
-    "rescind._operator._connection._POLLER_RECHECKS": 120,
+    "rescind._operator._pollers._POLLER_RECHECKS": 120,
     "rescind._operator._connection.CONNECT_TIMEOUT_SECONDS": 60,
     "rescind._operator._connection.RPC_TIMEOUT": timedelta(seconds=60),
     "rescind.cli._start.RPC_TIMEOUT": timedelta(seconds=60),
@@ -49,7 +49,7 @@ def long_deadlines(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def no_wait_for_worker(long_deadlines: None, monkeypatch: pytest.MonkeyPatch) -> None:
     """Let a command report at once that its task queue has no worker."""
-    monkeypatch.setattr("rescind._operator._connection._POLLER_RECHECKS", 0)
+    monkeypatch.setattr("rescind._operator._pollers._POLLER_RECHECKS", 0)
 
 
 def invoke(

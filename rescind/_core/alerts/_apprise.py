@@ -27,9 +27,9 @@ from typing import Any
 
 from apprise import Apprise, AppriseAsset, NotifyBase, NotifyFormat, NotifyType
 
+from rescind._core.alerts._delivery_errors import OTHER_PAGER_ADVICE, DeliveryError
 from rescind._core.alerts._models import Alert, Severity
 from rescind._core.alerts._shorten import shorten_alert
-from rescind._core.alerts._url_channels import OTHER_PAGER_ADVICE, DeliveryError
 
 _OTHER_PAGERS = (
     "betterstack",

@@ -26,6 +26,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError
 
 from rescind._core._timings import TIMINGS
+from rescind._core.alerts._delivery_errors import OTHER_PAGER_ADVICE, DeliveryError
 from rescind._core.alerts._models import Alert, AlertChannel, AlertConfig
 from rescind._core.worker._existing_activities import build_serialization_context
 
@@ -47,10 +48,6 @@ _SCHEME = r"[A-Za-z][A-Za-z0-9+]{0,30}(?=://)"
 
 _SLACK_HOSTS = ("hooks.slack.com", "hooks.slack-gov.com")
 
-OTHER_PAGER_ADVICE = (
-    "Use an https:// endpoint at which you can map Rescind's JSON fields to the pager's, or pass a channel object that "
-    "calls its API (see docs/monitoring.md)"
-)
 
 _PASTED_ADDRESSES = {
     r"(logic\.azure\.\w+|powerplatform\.com|webhook\.office\.com|outlook\.office(365)?\.com)/": (
@@ -87,14 +84,6 @@ _RETRY_AFTER_PERIOD = timedelta(minutes=10)
 
 
 _Client = Callable[[Alert], None]
-
-
-class DeliveryError(Exception):
-    """A URL cannot be used, or its server did not accept an alert. The message has no part of the URL."""
-
-    def __init__(self, cause: str, retry_after: timedelta | None = None) -> None:
-        super().__init__(cause)
-        self.retry_after = retry_after
 
 
 class _UrlChannel:

@@ -48,8 +48,8 @@ from rescind._core.protocol._payloads import (
 )
 from rescind._core.protocol._saga_activities import MatchedStep, RequestUndoResult
 from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
-from rescind._core.worker._origin import choose_undo_specs
 from rescind._core.worker._runtime import WorkerRuntime
+from rescind._core.worker._undo_specs import choose_undo_specs
 
 _MAX_MATCHES = 200
 """This many fit in one payload."""

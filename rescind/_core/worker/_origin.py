@@ -14,13 +14,11 @@ If a header is still missing, nothing is called and the step is escalated.
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING
 
 from pydantic import JsonValue
 from temporalio import activity
@@ -35,22 +33,15 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core.adapters._step_kind import get_step_kind, has_no_key_lookup, has_state
 from rescind._core.contract._default_fields import find_default_fields
-from rescind._core.contract._tool import AnyTool, Catalogue
+from rescind._core.contract._tool import AnyTool
 from rescind._core.contract._tool_names import format_tool_name
-from rescind._core.ledger._operator_calls import OpenEffect
-from rescind._core.ledger._results import OutstandingEffectRow
 from rescind._core.protocol._payloads import (
     StepOrigin,
     StepRef,
-    UndoSpec,
     build_undo_spec,
-    parse_origin,
 )
 from rescind._core.worker._attempt import auto_heartbeat, get_activity_state, get_client
-from rescind._core.worker._versions import UndoQueues, add_version_note, get_step_priority, get_worker_version
-
-if TYPE_CHECKING:
-    from rescind._core.worker._runtime import WorkerRuntime
+from rescind._core.worker._versions import add_version_note, get_step_priority, get_worker_version
 
 _TRACING_HEADERS = (
     "_tracer-data",
@@ -143,34 +134,6 @@ def explain_missing_context() -> str | None:
         "nothing was called. If the undo does not need them, add them to RescindPlugin(ignored_headers=...) and retry. "
         "Otherwise undo the step manually, and add them to stored_headers for future steps"
     )
-
-
-def find_local_tool(catalogue: Catalogue, effect: OutstandingEffectRow | OpenEffect) -> AnyTool | None:
-    """Return the step's tool, unless the step ran on another queue, where the same name may mean another system."""
-    is_local = effect.origin is None or effect.origin["task_queue"] == activity.info().task_queue
-    return catalogue.get(effect.tool) if is_local else None
-
-
-async def choose_undo_specs(
-    runtime: WorkerRuntime, effects: Iterable[OutstandingEffectRow | OpenEffect]
-) -> list[UndoSpec | None]:
-    """Return how and on which queue to undo each step, or None for one with neither an origin nor a registered tool."""
-    queues = UndoQueues(runtime.ledger, runtime.namespace_id)
-    return await asyncio.gather(*(_choose_undo_spec(runtime.catalogue, queues, effect) for effect in effects))
-
-
-async def _choose_undo_spec(
-    catalogue: Catalogue, queues: UndoQueues, effect: OutstandingEffectRow | OpenEffect
-) -> UndoSpec | None:
-    tool = find_local_tool(catalogue, effect)
-    origin = parse_origin(effect.origin)
-    if origin is None:
-        return build_undo_spec(tool) if tool else None
-    queue = await queues.choose(origin, effect.tool)
-    placement = {"queue": queue, "priority": origin.priority}
-    if tool is not None and queue == origin.task_queue:
-        return build_undo_spec(tool).model_copy(update=placement)
-    return origin.undo.model_copy(update={**placement, "is_stored": True})
 
 
 def format_missing_tool(tool: str) -> str:

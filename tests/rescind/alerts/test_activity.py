@@ -15,14 +15,10 @@ from temporalio.service import RPCError, RPCStatusCode
 from temporalio.testing import ActivityEnvironment
 
 from rescind._core._timings import TIMINGS
+from rescind._core.alerts._delivery_errors import DeliveryError
 from rescind._core.alerts._dispatch import SendAlertInput
 from rescind._core.alerts._models import AlertConfig
-from rescind._core.alerts._url_channels import (
-    DeliveryError,
-    _UrlChannel,
-    finish_deliveries,
-    send_to_channel,
-)
+from rescind._core.alerts._url_channels import _UrlChannel, finish_deliveries, send_to_channel
 from rescind._core.ledger._errors import LedgerError
 from rescind._core.reconciliation import _activities
 from tests.rescind.alerts.pager import Pager

@@ -9,7 +9,7 @@ import pytest
 from temporalio.client import Client, WorkflowExecutionStatus
 
 from rescind import RecordState, StepReport
-from rescind._operator._connection import find_unpolled_task_types, recheck_unpolled_task_types
+from rescind._operator._pollers import find_unpolled_task_types, recheck_unpolled_task_types
 from rescind.cli._watch import sort_by_last_event
 from tests.docs.errors.sockets import get_refused_address
 from tests.rescind.cli.program import Program

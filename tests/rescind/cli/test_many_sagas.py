@@ -125,7 +125,7 @@ async def test_outage_is_found_previewed_and_retried_with_one_step_failing(desk:
     ]
     assert [(await desk.run(*words))[0] for words in rejected] == [2] * 4
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("rescind._operator._connection._POLLER_RECHECKS", 0)
+        patch.setattr("rescind._operator._pollers._POLLER_RECHECKS", 0)
         assert await retry_without_workers(desk) == {"unresolved", "not_sent"}
     assert len(world.log) == calls
 

@@ -109,7 +109,7 @@ async def test_pinned_step_is_undone_by_its_recorded_version(
         async with run_workshop(address, dsn), Ledger(dsn) as ledger:
             (saga,) = await ledger.sagas_of("pinned", 1)
             with pytest.MonkeyPatch.context() as patch:
-                patch.setattr("rescind._operator._connection._POLLER_RECHECKS", 0)
+                patch.setattr("rescind._operator._pollers._POLLER_RECHECKS", 0)
                 unserved = await invoke_async(app, "undo", saga.id, "--yes")
             assert (unserved.code, "'workshop-versioned'" in unserved.err) == (4, True), unserved
             assert shelves["price pinned"] == "12.50 fe"
