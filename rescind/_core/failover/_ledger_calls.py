@@ -17,6 +17,7 @@ from rescind._core.contract._models import Repeat
 from rescind._core.encryption._config import EncryptionConfig
 from rescind._core.ledger._connection import LedgerConnection
 from rescind._core.ledger._errors import LedgerBehind
+from rescind._core.ledger._facts import FACTS
 from rescind._core.ledger._labels import ENCRYPTED_LABEL, dump_labels
 from rescind._core.ledger._operator_calls import dump_author
 from rescind._core.ledger._results import EffectAddress
@@ -34,6 +35,9 @@ from rescind._core.protocol._states import GateState, RecordState, SagaState
 
 REPAIR_EPOCH = -1
 """A write with this epoch is accepted while sagas are paused, whichever workflow owns the saga."""
+
+StepChanges = list[tuple[str | None, RecordState | None]]
+"""The decision ID and the new state in each of a step's journal entries, oldest first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -307,6 +311,48 @@ class RestoreCalls(LedgerConnection):
         """Restore a seal, a commit or the start of an unwind, or a claim by `owner`."""
         args = (state.value, epoch, owner, list(part), dump_author(requester))
         return await self._call_for_value(bool, "restore_saga", saga, *args)
+
+    async def restore_facts(
+        self, saga: str, keys: Iterable[str], facts: dict[str, JsonValue], *, is_assumed: bool = False
+    ) -> bool:
+        """Add the facts that outstanding steps lack. One that `is_assumed` does not count as a missing write."""
+        known = JsonDocument(facts, encrypt=[name for name in facts if FACTS[name].encrypted])
+        return await self._call_for_value(bool, "restore_facts", saga, list(keys), known, is_assumed)
+
+    async def restore_escalation(self, at: EffectAddress, *, is_hold: bool = False) -> bool:
+        """Bring a step into the state in which an operator's lost decision about it can be repeated."""
+        return await self._call_for_value(bool, "restore_escalation", at.saga, at.key, list(at.seq), is_hold)
+
+    async def assume_pivot(self, at: EffectAddress) -> bool:
+        """Announce a pivot whose announcement a history shows to have started, but not to have succeeded."""
+        return await self._call_for_value(bool, "assume_pivot", at.saga, at.key)
+
+    async def hand_over(
+        self, at: EffectAddress, unless: Iterable[RecordState], *, why: str, last_event: str
+    ) -> RecordState | None:
+        """Leave a step to an operator, and return its state, or None if it is in one of the states `unless`.
+
+        The journal stores `last_event` like a decision's ID, so that a later repair replays only what follows it.
+        """
+        expected = [state.value for state in unless]
+        return await self._call_for_value(
+            RecordState | None,
+            "hand_over",
+            at.saga,
+            at.key,
+            list(at.seq),
+            expected,
+            truncate_message(why),
+            last_event,
+        )
+
+    async def list_step_changes(self, sagas: Iterable[str]) -> dict[str, StepChanges]:
+        """Return what the journal has about each step of these sagas, by effect key."""
+        return await self._call_for_value(dict[str, StepChanges], "list_step_changes", list(sagas))
+
+    async def list_lost_requests(self, sagas: Iterable[str]) -> list[str]:
+        """Return the applied steps of these sagas that cannot be undone, because no history has their request."""
+        return await self._call_for_value(list[str], "list_lost_requests", list(sagas))
 
     async def list_incomplete(
         self, namespace_id: str, task_queue: str, tools: Iterable[str]

@@ -41,20 +41,17 @@ from functools import partial
 
 from pydantic import JsonValue
 
-from rescind._core.failover._ledger_calls import REPAIR_EPOCH
+from rescind._core.failover._ledger_calls import REPAIR_EPOCH, StepChanges
 from rescind._core.failover._lost_decisions import apply_request_changes, restore_approval
 from rescind._core.failover._restored_steps import dump_undo_reason, seconds_since
 from rescind._core.failover._step_timeline import (
-    StepChanges,
     StepTimeline,
     Write,
     get_address,
     get_start,
     list_step_names,
-    restore_facts,
 )
 from rescind._core.ledger._client import Ledger
-from rescind._core.ledger._connection import call_function
 from rescind._core.ledger._errors import IllegalTransition
 from rescind._core.ledger._results import StepIsolation
 from rescind._core.protocol import _saga_activities
@@ -156,7 +153,7 @@ class LedgerRebuilder:
         changes: dict[str, StepChanges] = {}
         for start in range(0, len(sagas), _SAGAS_PER_READ):
             page = sagas[start : start + _SAGAS_PER_READ]
-            changes |= await call_function(self._ledger, dict[str, StepChanges], "list_step_changes", page)
+            changes |= await self._ledger.list_step_changes(page)
         timelines = list[StepTimeline]()
         for (_, name), own in by_step.items():
             at = self._address(own[0], name)
@@ -166,7 +163,7 @@ class LedgerRebuilder:
     async def _restore_pivot(self, activity: HistoryCall) -> None:
         at = self._address(activity)
         if not activity.has_succeeded:
-            await call_function(self._ledger, bool, "assume_pivot", at.saga, at.key)
+            await self._ledger.assume_pivot(at)
         elif await self._ledger.restore_pivot(at):
             self.restored.add(activity.saga)
 
@@ -247,7 +244,7 @@ class LedgerRebuilder:
         if not result.is_requested:
             return False
         keys = [make_effect_key(activity.saga, each.step) for each in result.outstanding]
-        return await restore_facts(self._ledger, self._address(activity).saga, keys, {"undo_requested": True})
+        return await self._ledger.restore_facts(self._address(activity).saga, keys, {"undo_requested": True})
 
     async def _restore_overlapping_call(self, activity: HistoryCall) -> bool:
         spec = _saga_activities.RECORD_OVERLAPPING_CALL_ACTIVITY
@@ -256,7 +253,7 @@ class LedgerRebuilder:
             "overlapping_arguments": [None],  # without digests, the undo cannot rule the call out
         }
         keys = activity.require_result(spec).keys
-        return await restore_facts(self._ledger, self._address(activity).saga, keys, facts)
+        return await self._ledger.restore_facts(self._address(activity).saga, keys, facts)
 
 
 def _find_undo_reason(activity: HistoryCall) -> JsonValue:

@@ -19,7 +19,6 @@ from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._errors import LedgerError, LedgerUnavailable
 from rescind._core.ledger._requests import FinishRequest
 from rescind._core.ledger._results import Finished
-from rescind._core.ledger._views import fetch_possible_duplicate
 from rescind._core.protocol._payloads import (
     MAX_PAYLOAD_BYTES,
     StepRef,
@@ -161,7 +160,7 @@ async def note_possible_duplicate(state: ForwardState, result: StepResult) -> St
 
     The message is also put in `why`, which the workflow keeps as the step's `error`.
     """
-    if not await retry_ledger_call(fetch_possible_duplicate, state.runtime.ledger, state.address):
+    if not await retry_ledger_call(state.runtime.ledger.has_possible_duplicate, state.address):
         return result
     return result.model_copy(update={"why": POSSIBLE_DUPLICATE_MESSAGE, "has_possible_duplicate": True})
 

@@ -6,7 +6,6 @@ from temporalio.client import Client
 from temporalio.worker import Worker
 
 from rescind import RescindPlugin
-from rescind._core.ledger._connection import call_function
 from rescind._core.protocol._system_workflows import REFRESH_SIGNAL
 from rescind.ledger import Ledger
 from rescind.reconciliation import reconciliation_id
@@ -29,7 +28,9 @@ async def run_scenario(address: str, dsn: str, patch: str) -> Handle:
         [saga] = await ledger.sagas_of(patch)
         namespace_id, _, name = saga.id.partition("/")
         await ledger.force_repair(namespace_id, timedelta(0), "anna")
-        await call_function(ledger, str, "hand_over", saga.id, f"{name}/wire#1", [1], [], "no history", "end")
+        await ledger._call_for_value(
+            str, "hand_over", saga.id, f"{name}/wire#1", [1], [], "no history", "end"
+        )
         await ledger.finish_repair(namespace_id, (await ledger.watch_timeline(namespace_id)).timeline, "anna")
         await (handle := client.get_workflow_handle(reconciliation_id(name))).signal(REFRESH_SIGNAL)
         await eventually(lambda: any("may already be undone" in alert.text for alert in pager.alerts))

@@ -32,8 +32,6 @@ import pytest
 
 from rescind import Restoration
 from rescind._core.failover._ledger_calls import ActivityAttempt, RestoredStep
-from rescind._core.failover._step_timeline import StepChanges, restore_facts
-from rescind._core.ledger._connection import call_function
 from rescind._core.ledger._forward_sagas import ForwardSagas
 from rescind._core.ledger._operator_calls import LookupFinding
 from rescind._core.ledger._recovery import Claimed
@@ -43,6 +41,7 @@ from rescind._core.ledger._step_row import UndoGo
 from rescind._core.ledger._waiters import Waiter, WaitingSagas
 from rescind._core.protocol._keys import seal_digest
 from rescind._core.protocol._operator_input import Identity
+from rescind._core.protocol._states import RecordState
 from rescind.ledger import Ledger, LedgerError
 
 HOUR = 3600
@@ -430,11 +429,6 @@ class Script:
         at = self._get_address()
         await self.ledger.withdraw_attempt(at, at.key)
 
-    async def assume_pivot(self) -> bool:
-        """Add the announcement of an activity that has not succeeded."""
-        at = self._get_address()
-        return await call_function(self.ledger, bool, "assume_pivot", at.saga, at.key)
-
     async def fail_over(self) -> None:
         """Make the recorded timeline differ from the server's, as after the promotion of a standby."""
         await self._call("watch_timeline", "worker")
@@ -473,23 +467,18 @@ class Script:
     async def restore_facts(self, *, is_assumed: bool = False, **facts: Any) -> bool:
         """Restore facts of the step."""
         at = self._get_address()
-        return await restore_facts(self.ledger, at.saga, [at.key], facts, is_assumed=is_assumed)
-
-    async def restore_escalation(self, *, is_hold: bool = False) -> None:
-        """Prepare the step for the repeat of a decision."""
-        at = self._get_address()
-        await call_function(self.ledger, bool, "restore_escalation", at.saga, at.key, [*at.seq], is_hold)
+        return await self.ledger.restore_facts(at.saga, [at.key], facts, is_assumed=is_assumed)
 
     async def hand_over(self, *expected: str) -> str | None:
         """Leave the step to an operator, unless it is in an expected state. Its history ends with the event `last`."""
-        at = self._get_address()
-        args = (at.saga, at.key, [*at.seq], [*expected], "why", "last")
-        return await call_function(self.ledger, str | None, "hand_over", *args)
+        return await self.ledger.hand_over(
+            self._get_address(), map(RecordState, expected), why="why", last_event="last"
+        )
 
     async def list_step_changes(self) -> list[str]:
         """Return the step's journal as a repair reads it: each decision ID and each new state."""
         at = self._get_address()
-        changes = await call_function(self.ledger, dict[str, StepChanges], "list_step_changes", [at.saga])
+        changes = await self.ledger.list_step_changes([at.saga])
         return [":".join(filter(None, change)) for change in changes[at.key]]
 
     async def complete_effect(self) -> None:
