@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 
 from pydantic import JsonValue
 
-from rescind._core.contract._sentences import FAILED_WITH_PREFIX, LAST_ATTEMPT_PREFIX, LOOKUP_FAILED_PREFIX
+from rescind._core.contract._stored_texts import read_error_type
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._operator_calls import OpenEffect
 from rescind._core.ledger._report import strip_namespace
@@ -31,12 +31,6 @@ from rescind.ledger import Ledger
 from rescind.reconciliation import Action
 
 _MAX_STEPS_PER_SAGA = 10_000
-
-_ERROR_TYPE_PATTERN = re.compile(
-    f"(?:^|{LAST_ATTEMPT_PREFIX}|{LOOKUP_FAILED_PREFIX}|{FAILED_WITH_PREFIX})"
-    r"(?:ApplicationError: )?+([A-Z]\w*|[a-z_]+): "
-)
-"""The ledger records an error as `Type: message`, after any words of Rescind's own."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,8 +149,7 @@ def _get_error_group(error: str) -> str:
 
     A conflict has no type, for example, and neither has the doubt about a step without a lookup.
     """
-    match = _ERROR_TYPE_PATTERN.search(error)
-    return match[1] if match else re.sub(r"[\w-]+", _mask_id, error.partition(";")[0])
+    return read_error_type(error) or re.sub(r"[\w-]+", _mask_id, error.partition(";")[0])
 
 
 def _mask_id(word: re.Match[str]) -> str:

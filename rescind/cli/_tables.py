@@ -6,6 +6,7 @@ from rich.console import Group, RenderableType
 from rich.segment import Segment, Segments
 
 from rescind._core.contract._models import Grade
+from rescind._core.contract._stored_texts import is_wait_message
 from rescind._core.ledger._operator_calls import OpenEffect, OpenSaga
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._views import SagaView
@@ -14,7 +15,6 @@ from rescind._core.protocol._report import Outcome, SagaReport, StepReport
 from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._status import SagaStatus
 from rescind._core.protocol._system_workflows import format_undo_reason
-from rescind._core.protocol._wait_messages import is_wait_message
 from rescind._core.reconciliation._advice import advise_on_step
 from rescind._core.recovery._preview_workflow import SagaUndoPreview, StepUndoPreview
 from rescind._operator._formatting import (

@@ -4,11 +4,11 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, cast
 
+from rescind._core.contract._stored_texts import is_wait_message
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._views import JournalLine, SagaView
 from rescind._core.protocol._operator_input import IdentityMethod
 from rescind._core.protocol._states import RecordState
-from rescind._core.protocol._wait_messages import is_wait_message
 from rescind._operator._find_saga import get_short_name
 
 _EVENT_LABELS = {

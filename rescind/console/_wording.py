@@ -7,8 +7,8 @@ A text that has no entry here appears as it is.
 import re
 from collections.abc import Mapping
 
+from rescind._core.contract._stored_texts import read_advice
 from rescind._core.protocol._pivot_advice import CANCELLATION_ADVICE, FAILED_STEP_ADVICE
-from rescind._core.protocol._remains import read_advice
 
 _CONTROLS: Mapping[str, str] = {
     "retry": "Retry",

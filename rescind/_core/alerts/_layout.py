@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from rescind._core.contract._sentences import ADVICE_PREFIX
+from rescind._core.contract._stored_texts import split_advice
 from rescind._core.protocol._formatting import escape_control_characters
 
 _INDENT = "    "
@@ -130,7 +130,7 @@ def parse_action(label: str, to_do: str) -> list[Instruction]:
 
 def parse_problem(label: str, what: str) -> Line:
     """Return the line for a finding's problem. It may end with a stored error, to which Rescind has added advice."""
-    text, prevention = _split_after_full_stop(what, ADVICE_PREFIX)
+    text, prevention = split_advice(what)
     return Line(label + text, prevention=prevention)
 
 

@@ -1,8 +1,8 @@
 """Text that one release stores and another parses or hashes.
 
-Never reword it: add a constant, and keep reading the old one. Each release's snapshot has every constant of this module
-under its name. The bundled tools and the example application do not import this module, so
-`tests/compat/released/sentences.py` lists their text.
+Never reword it: add a constant, and keep reading the old one. `_stored_texts.py` has the readers. Each release's
+snapshot has every constant of this module under its name. The bundled tools and the example application do not import
+this module, so `tests/compat/released/sentences.py` lists their text.
 """
 
 # Read back from workflow histories and schedules.

@@ -14,7 +14,7 @@ from pydantic import JsonValue
 
 from rescind._core.contract._errors import TAKEN_OVER_FAILURE_TYPE, truncate_and_escape
 from rescind._core.contract._models import Restoration, UndoReason
-from rescind._core.contract._sentences import NOT_STARTED_MARK, UNREPEATED_MARK
+from rescind._core.contract._stored_texts import is_unrepeated_undo, was_not_started
 from rescind._core.contract._tool import Risk
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.failover._ledger_calls import RestoredStep
@@ -86,7 +86,7 @@ def _keeps_earlier_request(call: HistoryCall, earlier: HistoryCall) -> bool:
     if kind == "RefusedByLedger":
         return call.reported_state is not RecordState.INTENDED  # which it reports only for an equal request
     # A takeover can also stop an attempt that has begun, so its message must say that this one had not.
-    return failure is not None and kind == TAKEN_OVER_FAILURE_TYPE and NOT_STARTED_MARK in failure.message
+    return failure is not None and kind == TAKEN_OVER_FAILURE_TYPE and was_not_started(failure.message)
 
 
 def _start_step(activity: HistoryCall, source: HistoryCall) -> RestoredStep:
@@ -209,7 +209,7 @@ def _apply_restoration(step: RestoredStep, restoration: Restoration | None) -> N
         step.restoration = {"grade": None, "detail": None}
         return
     step.restoration = restoration.model_dump(mode="json")
-    step.is_unrepeated = UNREPEATED_MARK in (restoration.detail or "")
+    step.is_unrepeated = is_unrepeated_undo(restoration.detail)
 
 
 def dump_undo_reason(reason: UndoReason | None) -> JsonValue:

@@ -28,7 +28,7 @@ class LedgerBehind(LedgerError):
     """The ledger was restored from an older backup. No step is started, undone or settled until it is in sync."""
 
     def __init__(self, found: str = "The ledger is behind Temporal") -> None:
-        # The sweeper's finding quotes this message up to the first ": ".
+        self.found = found
         super().__init__(
             f"{found}: it was restored from an older backup or is the wrong database. Sagas are paused; no step is "
             "started, undone or settled. Restore a newer backup, or run `rescind restored` (see docs/backup.md)."

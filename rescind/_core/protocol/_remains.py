@@ -8,19 +8,12 @@ from pydantic import JsonValue
 from rescind._core.contract._models import FrozenModel
 from rescind._core.contract._redaction import redact_message
 from rescind._core.contract._sensitive import find_secrets, mask_text
-from rescind._core.contract._sentences import ADVICE_PREFIX
 from rescind._core.protocol._formatting import (
     format_result,
     quote_text,
     read_sensitive_names,
     summarize_stored_step,
 )
-
-
-def read_advice(error: str | None) -> str:
-    """Return the advice with which a step's error ends, including `ADVICE_PREFIX`, or an empty string."""
-    _, prefix, advice = (error or "").rpartition(ADVICE_PREFIX)
-    return prefix + advice if prefix else ""
 
 
 class Remains(FrozenModel):

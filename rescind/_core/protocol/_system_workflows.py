@@ -11,7 +11,7 @@ from pydantic import BaseModel, Field
 
 from rescind._core.contract._errors import truncate_text
 from rescind._core.contract._models import FrozenModel
-from rescind._core.contract._sentences import REQUESTED_UNDO_PREFIX
+from rescind._core.contract._stored_texts import read_undo_request
 from rescind._core.protocol._formatting import escape_markdown, quote_text
 from rescind._core.protocol._keys import MAX_ID_BYTES, parse_saga_id, split_saga_id
 from rescind._core.protocol._operator_input import MAX_NOTE_CHARS, OperatorName, OperatorReason, Proof
@@ -205,8 +205,8 @@ def last_look_id(step: StepRef) -> str:
 
 def format_undo_reason(failed_at: str | None, error: str) -> str:
     """Describe why a saga was undone: the failed step and its error, or who requested the undo."""
-    if error.startswith(REQUESTED_UNDO_PREFIX):
-        return quote_text(f"undo started by {error.removeprefix(REQUESTED_UNDO_PREFIX)}")
+    if (request := read_undo_request(error)) is not None:
+        return quote_text(f"undo started by {request}")
     return quote_text(f"{failed_at or 'the saga'} failed: {error}")
 
 

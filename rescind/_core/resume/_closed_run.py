@@ -23,7 +23,7 @@ from temporalio.converter import WorkflowSerializationContext
 from rescind._core.approvals._decisions import Verdict
 from rescind._core.contract._errors import truncate_and_escape
 from rescind._core.contract._models import UndoReason
-from rescind._core.contract._sentences import APPROVAL_TIMER_PREFIX, OPERATOR_TIMER_PREFIX
+from rescind._core.contract._stored_texts import is_decision_timer
 from rescind._core.ledger._forward_sagas import StepProgress
 from rescind._core.protocol._keys import parse_saga_id, prefix_with_saga_key, shorten_activity_id, shorten_id
 from rescind._core.protocol._payloads import ForwardInput, UndoInput, is_internal_activity
@@ -194,7 +194,7 @@ class ClosedRun(RunEvents):
         for at, payload in self._timer_summaries.items():
             with suppress(Exception):  # the timer has no summary, or the application's codec has failed
                 [summary] = await self._client.data_converter.with_context(context).decode([payload])
-                if summary.startswith((OPERATOR_TIMER_PREFIX, APPROVAL_TIMER_PREFIX)):
+                if is_decision_timer(summary):
                     del self.timers[at]
 
     def _read_event(self, event: HistoryEvent, begun: dict[int, RunCall]) -> None:

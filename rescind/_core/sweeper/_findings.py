@@ -268,7 +268,7 @@ def ledger_behind_finding(error: LedgerBehind) -> SweepFinding:
     """Report a ledger that has recorded fewer sweeps than Temporal."""
     return SweepFinding(
         key="ledger-behind",
-        what=f"{str(error).partition(': ')[0]}: it was restored from an older backup or is the wrong database",
+        what=f"{error.found}: it was restored from an older backup or is the wrong database",
         world="sagas are paused; no step is started, undone or settled",
         to_do="stop the workers, then restore a newer backup or run `rescind restored`",
     )

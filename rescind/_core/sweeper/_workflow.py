@@ -37,6 +37,7 @@ from temporalio.service import RPCError, RPCStatusCode
 from rescind._core.alerts._dispatch import SweepAlertInput
 from rescind._core.contract._models import FrozenModel
 from rescind._core.contract._sentences import SCHEDULE_NOTE_PREFIX
+from rescind._core.contract._stored_texts import read_schedule_settings
 from rescind._core.encryption._config import get_workflow_converter, require_keys
 from rescind._core.encryption._keys import EncryptionError, StrictKeyRing, make_missing_key_error
 from rescind._core.protocol._payloads import ActivitySpec
@@ -276,12 +277,13 @@ def _build_schedule(sweeping: Sweeping) -> Schedule:
 async def fetch_sweep_settings(client: Client) -> Sweeping:
     """Return the settings in the schedule's note, which no codec encodes. Raise `ValueError` if it has another text."""
     note = (await client.get_schedule_handle(SWEEP_ID).describe()).schedule.state.note or ""
-    if not note.startswith(SCHEDULE_NOTE_PREFIX):
+    settings = read_schedule_settings(note)
+    if settings is None:
         raise ValueError(
             "The sweeper's settings were encoded by another codec. Nothing was swept. Restart a worker that maintains "
             "the schedule."
         )
-    return Sweeping.model_validate_json(note.removeprefix(SCHEDULE_NOTE_PREFIX))
+    return Sweeping.model_validate_json(settings)
 
 
 async def fetch_sweep_count(client: Client) -> int | None:

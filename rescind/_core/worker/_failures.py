@@ -27,7 +27,6 @@ from rescind._core.protocol._locks import BLOCKED_FAILURE_TYPE
 from rescind._core.protocol._payloads import FailedAttempt
 from rescind._core.protocol._remote_calls import CALL_NOT_ENDED_FAILURE_TYPE
 from rescind._core.protocol._states import RecordState
-from rescind._core.protocol._wait_messages import choose_category
 from rescind._core.worker._response_bodies import add_response_body
 from rescind.evidence import Evidence, NothingHappened, Unproven
 from rescind.evidence._classification import StatedEvidence
@@ -172,13 +171,23 @@ def compute_poll_delay(wait: float) -> float:
 
 
 def attempt_in_flight_error(wait: float, message: str | None = None) -> ApplicationError:
-    """Build the failure that waits for an earlier attempt."""
-    message = message or f"{IN_FLIGHT_WAIT_PREFIX}{wait:.1f} s, so this one waits"
+    """Build the failure that waits for an earlier attempt. With a `message`, it also reports a problem."""
+    if message is None:
+        return planned_wait_error(wait, f"{IN_FLIGHT_WAIT_PREFIX}{wait:.1f} s, so this one waits")
+    return _build_wait_error(wait, message, ApplicationErrorCategory.UNSPECIFIED)
+
+
+def planned_wait_error(wait: float, message: str) -> ApplicationError:
+    """Build the failure of an attempt that only waits, which the SDK neither logs as a warning nor counts as failed."""
+    return _build_wait_error(wait, message, ApplicationErrorCategory.BENIGN)
+
+
+def _build_wait_error(wait: float, message: str, category: ApplicationErrorCategory) -> ApplicationError:
     return ApplicationError(
         message,
         FailedAttempt(state=None),
         type="InFlight",
-        category=choose_category(message),
+        category=category,
         next_retry_delay=timedelta(seconds=compute_poll_delay(wait)),
     )
 

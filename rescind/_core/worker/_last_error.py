@@ -8,10 +8,9 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 
 from temporalio import activity
-from temporalio.exceptions import ApplicationError
+from temporalio.exceptions import ApplicationError, ApplicationErrorCategory
 
 from rescind._core.contract._errors import get_cause_message, truncate_text
-from rescind._core.contract._sentences import WAIT_SUFFIX
 from rescind._core.protocol._payloads import FailedUndo
 from rescind._core.worker._existing_activities import decode_failure, fetch_last_failure
 from rescind._core.worker._failures import TooLate
@@ -62,7 +61,7 @@ async def keep_last_error() -> AsyncGenerator[None]:
 def _is_wait(failure: ApplicationError) -> bool:
     """Return whether the attempt only waited. A failure with a cause of its own, such as a lookup's error, keeps it."""
     has_own_error = not isinstance(failure.__cause__, TooLate | None)
-    is_undo_wait = failure.type == "EffectRemains" and failure.message.endswith(WAIT_SUFFIX)
+    is_undo_wait = failure.type == "EffectRemains" and failure.category is ApplicationErrorCategory.BENIGN
     return (failure.type in _WAIT_TYPES or is_undo_wait) and not has_own_error
 
 

@@ -92,6 +92,10 @@ class EffectRemains(Exception):
         self.is_postponed = is_postponed
 
 
+class AwaitsProvider(EffectRemains):
+    """The attempt only waits for the provider's delay to pass, so nothing has gone wrong."""
+
+
 class UndoBlocked(Exception):
     """The step needs an operator, but the cause can pass, so reconciliation keeps trying."""
 

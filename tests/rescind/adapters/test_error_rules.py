@@ -33,7 +33,7 @@ from rescind._core.adapters._declines import (
     quotes_lost_response,
 )
 from rescind._core.adapters._remote import find_remote_declaration
-from rescind._core.protocol._remains import read_advice
+from rescind._core.contract._stored_texts import read_advice
 from rescind.evidence import REFUSED, Refused, Unproven
 from tests.rescind.adapters.steps.conftest import isolated_declarations  # noqa: F401  (an autouse fixture)
 from tests.rescind.worker.provider import ERRORS, OPTIONS, ModelRetry, RpcError, TrackerError, declare

@@ -6,8 +6,9 @@ from typing import Any
 import pytest
 
 from rescind._core.contract._sentences import ADVICE_PREFIX
+from rescind._core.contract._stored_texts import read_advice
 from rescind._core.protocol._formatting import mask_stored_request, summarize_stored_step
-from rescind._core.protocol._remains import Remains, describe_remains, get_compensation_name, read_advice
+from rescind._core.protocol._remains import Remains, describe_remains, get_compensation_name
 
 ORIGIN = {"undo": {"compensate": "refund", "sensitive": ["iban"]}, "default_fields": ["currency"]}
 
