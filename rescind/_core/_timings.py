@@ -199,6 +199,9 @@ class Timings:
     own_reconciliation_seconds: float = 30
     """How long a running workflow has to start its own reconciliation, which a rollback does only at its end."""
 
+    quiet_retry_seconds: float = 120
+    """How long the retry of a stuck undo may leave the ledger unchanged before the sweeper takes it over."""
+
     # Failover
     failover_poll_seconds: float = 2.0
     """How often a worker checks the ledger for a failover."""

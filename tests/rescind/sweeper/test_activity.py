@@ -15,6 +15,7 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core._timings import TIMINGS
 from rescind._core.ledger._recovery import Extent
+from rescind._core.ledger._requests import UndoBeginRequest
 from rescind._core.ledger._results import EffectAddress
 from rescind._core.protocol._keys import seal_digest
 from rescind._core.reports._wait_reader import fetch_waits
@@ -191,6 +192,20 @@ async def test_missing_reconciliation_is_started_once(stage: Stage, monkeypatch,
 
     await stage.client.get_workflow_handle(reconciliation_id(saga.name)).terminate()
     assert (await sweep(stage)).reconciling == [saga.name]
+
+
+@pytest.mark.parametrize("end", ["falls silent", "loses its reconciliation"])
+async def test_retry_of_a_stuck_undo_is_taken_over_only_once_it(stage: Stage, monkeypatch, end: str) -> None:
+    saga = await stage.add("stuck", "unwinding", "terminated")
+    assert summarize(await sweep(stage)) == "reconciling"
+    await stage.ledger.undo_begin(saga.at(1), UndoBeginRequest(ttl=0, whole=False))
+    assert (summarize(await sweep(stage)), await stage.read(saga)) == ("", "unwinding 0: undoing")
+
+    if end == "falls silent":
+        monkeypatch.setattr(TIMINGS, "quiet_retry_seconds", 0)
+    else:
+        await stage.client.get_workflow_handle(reconciliation_id(saga.name)).terminate()
+    assert (await sweep(stage)).undoing == [saga.name]
 
 
 @pytest.mark.parametrize("is_swept", [False, True])
