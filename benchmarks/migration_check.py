@@ -14,7 +14,7 @@ import time
 import psycopg
 
 from rescind import Call, Grade, Receipt
-from rescind._core.worker._attempt import create_read_only_attempt, set_current_attempt
+from rescind._core.worker.runtime._attempt import create_read_only_attempt, set_current_attempt
 from rescind.testing import own_database
 from rescind.tools.postgres._table_content import MAX_ROWS_VARIABLE
 from rescind.tools.postgres.migration import Migrate, migrate, migrate_back

@@ -3,8 +3,8 @@
 A history consists of the sagas whose IDs start with a prefix. Changes are ordered by the rest of the ID.
 """
 
-from rescind._core.history._activities import fetch_changes
-from rescind._core.history._payloads import (
+from rescind._core.changes._activities import fetch_changes
+from rescind._core.changes._payloads import (
     MAX_CHANGES,
     Change,
     ChangePage,
@@ -14,7 +14,7 @@ from rescind._core.history._payloads import (
     UndoChangesResult,
     UndoStatus,
 )
-from rescind._core.history._undo import undo_changes
+from rescind._core.changes._undo import undo_changes
 
 __all__ = [
     "MAX_CHANGES",

@@ -38,7 +38,7 @@ from rescind._core.recovery._preview_workflow import PREVIEW_UNDO_WORKFLOW, Prev
 from rescind._core.recovery._release_locks import RELEASE_LOCKS_WORKFLOW, ReleaseLocksInput
 from rescind._core.temporal_reads._presence import has_workers
 from rescind._core.temporal_reads._workflow_status import describe_owner_workflow
-from rescind._core.worker._versions import lacks_current_version
+from rescind._core.worker.runtime._versions import lacks_current_version
 from rescind._operator._connection import RPC_TIMEOUT, Server
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import open_ledger

@@ -9,7 +9,7 @@ from pydantic_core import to_json
 from temporalio import activity
 
 from rescind._core.contract._tool import Tool
-from rescind._core.worker._attempt import auto_heartbeat
+from rescind._core.worker.runtime._attempt import auto_heartbeat
 from rescind.agents._payloads import MODEL_TURN_ACTIVITY, ModelTurnInput, ModelTurnResult
 from rescind.planner._agent_turn import request_model_turn
 from rescind.planner._llm import InvalidModelResponseError, request_draft

@@ -17,7 +17,7 @@ from rescind._core.contract._models import (
 )
 from rescind._core.protocol._payloads import StepResult
 from rescind._core.protocol._states import RecordState
-from rescind._core.worker._read_only import create_read_only_activity
+from rescind._core.worker.forward._read_only import create_read_only_activity
 from rescind.testing import _world
 from rescind.testing._advice import (
     explain_duplicate,

@@ -31,8 +31,8 @@ from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.contract._tool import AnyTool, ToolOptions
 from rescind._core.ledger._values import resource_scope
 from rescind._core.plugin import _housekeeping, _plugin
-from rescind._core.worker._application_calls import WrapperInterceptor
-from rescind._core.worker._lookup import identify_effect
+from rescind._core.worker.lookup._lookup import identify_effect
+from rescind._core.worker.runtime._application_calls import WrapperInterceptor
 from rescind._temporal_compat import get_activity_name
 from rescind.evidence import Evidence, Refused
 from rescind.evidence._classification import MockEvidence

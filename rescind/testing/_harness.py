@@ -36,19 +36,23 @@ from rescind._core.ledger._views import EffectView
 from rescind._core.protocol._keys import seal_digest
 from rescind._core.protocol._payloads import FailedAttempt, ForwardInput, LateLook, StepResult, UndoInput
 from rescind._core.protocol._states import RecordState, UndoOutcome
-from rescind._core.worker._attempt import AttemptContext, create_read_only_attempt, start_activity_state
-from rescind._core.worker._forward import create_forward_activity
-from rescind._core.worker._ledger import StepStore, WorkerLedger
-from rescind._core.worker._lookup import look_up
-from rescind._core.worker._runtime import (
+from rescind._core.worker.forward._forward import create_forward_activity
+from rescind._core.worker.lookup._lookup import look_up
+from rescind._core.worker.lookup._settle import create_generic_settle_activity, create_settle_activity
+from rescind._core.worker.runtime._attempt import (
+    AttemptContext,
+    create_read_only_attempt,
+    start_activity_state,
+)
+from rescind._core.worker.runtime._ledger import StepStore, WorkerLedger
+from rescind._core.worker.runtime._runtime import (
     LookupResult,
     WorkerRuntime,
     compute_attempt_deadline,
     fault_injector,
 )
-from rescind._core.worker._settle import create_generic_settle_activity, create_settle_activity
-from rescind._core.worker._tool_values import build_tool_call
-from rescind._core.worker._undo import create_undo_activity
+from rescind._core.worker.runtime._tool_values import build_tool_call
+from rescind._core.worker.undo._undo import create_undo_activity
 from rescind.evidence import Unproven
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import LedgerError

@@ -11,7 +11,7 @@ from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.contract._models import Absent, Applied, Unknown, find_response_only_names
 from rescind._core.contract._tool import AnyTool
 from rescind._core.protocol._states import RecordState
-from rescind._core.worker._runtime import LookupResult
+from rescind._core.worker.runtime._runtime import LookupResult
 from rescind.testing import _world
 from rescind.testing._advice import explain_missed_effect, explain_pending_effect
 from rescind.testing._check_context import (

@@ -14,7 +14,7 @@ from rescind._core.contract._tool import AnyTool
 from rescind._core.protocol._payloads import StepFacts, UnknownCompensation
 from rescind._core.protocol._undo_facts import AttemptFacts, LedgerFacts, LookupFacts, ToolFacts, UndoFacts
 from rescind._core.protocol._undo_rules import is_blind_repeat
-from rescind._core.worker._lookup import read_declaration
+from rescind._core.worker.lookup._lookup import read_declaration
 
 
 def is_simply_retried(tool: AnyTool) -> bool:

@@ -14,7 +14,7 @@ from rescind._core.protocol._cases import UnresolvedReason
 from rescind._core.protocol._operator_input import Hold, ResultField, format_hold_refusal
 from rescind._core.protocol._states import RecordState, SagaState
 from rescind._core.reconciliation._reconciler import _SAME_KEY_NOTE
-from rescind._core.worker._result_fields import list_result_fields
+from rescind._core.worker.lookup._result_fields import list_result_fields
 from rescind._operator._errors import Stopped
 from rescind._operator._resume import _refuse
 from rescind._operator._submit import build_decision_rpc_error

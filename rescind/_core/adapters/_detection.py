@@ -34,10 +34,10 @@ from rescind._core.contract._tool import AnyTool
 
 # Results: did two calls yield the same effect?
 #
-# `worker/_lookup.py` hashes what `detect_shared_effect` returns, and stores it as the step's `fingerprint`. A step that
-# declares `effect_id` keeps it in the fact `detected` instead. `ledger/conflicts.sql` compares both, and has its own
-# copies of the two prefixes. A rule that finds more IDs can stop more undos for an operator. One that finds fewer can
-# let an undo remove a shared effect.
+# `worker/lookup/_lookup.py` hashes what `detect_shared_effect` returns, and stores it as the step's `fingerprint`. A
+# step that declares `effect_id` keeps it in the fact `detected` instead. `ledger/sql/conflicts.sql` compares both, and
+# has its own copies of the two prefixes. A rule that finds more IDs can stop more undos for an operator. One that finds
+# fewer can let an undo remove a shared effect.
 
 ID_PREFIX = "id:"
 """Marks the fingerprint of a result with an ID, which the ledger compares across workflow IDs without `acts_on`."""
@@ -87,7 +87,7 @@ class CompletedCall:
 class SharedEffect(NamedTuple):
     """The parts of a stored fingerprint, which is `prefix` followed by the hash of `text`.
 
-    A database step gets a fingerprint only for `ID_PREFIX`, which `worker/_lookup.py` replaces with `row:`.
+    A database step gets a fingerprint only for `ID_PREFIX`, which `worker/lookup/_lookup.py` replaces with `row:`.
     """
 
     prefix: str
@@ -214,8 +214,9 @@ def is_name(identifier: JsonValue, arguments: JsonValue) -> bool:
     For the user `ada`, both `on-call/ada` and `arn:aws:iam::123456789012:user/ada` are names. For the order `o-17`,
     neither `ticket-17` nor `o-17-8f3a` is one.
 
-    No fingerprint depends on the answer. It only limits the evidence of `worker/_reused_names.py`, and so reaches the
-    fact `new_name`: a name can be used again for a new effect, whereas an equal generated ID means the same effect.
+    No fingerprint depends on the answer. It only limits the evidence of `worker/lookup/_reused_names.py`, and so
+    reaches the fact `new_name`: a name can be used again for a new effect, whereas an equal generated ID means the same
+    effect.
     """
     values = [value for _, value in _iter_scalars(arguments)]
     if any(str(identifier).endswith(f"/{value}") for value in values):  # `groups/7/members/42`
@@ -257,8 +258,8 @@ def _iter_scalars(value: JsonValue, field: str = "") -> Iterator[tuple[str, _Sca
 
 # Requests: which record did a `SetFields` tool change?
 #
-# `worker/_isolation.py` hashes each name, and stores the hashes as the step's `resources`. The ledger takes two
-# steps to have changed the same record if they have a name in common.
+# `worker/coordination/_isolation.py` hashes each name, and stores the hashes as the step's `resources`. The ledger
+# takes two steps to have changed the same record if they have a name in common.
 
 
 def infer_record_names(

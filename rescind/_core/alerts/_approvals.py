@@ -32,10 +32,10 @@ from rescind._core.protocol._keys import get_application_queue, parse_saga_id, p
 from rescind._core.protocol._payloads import Notice, NoticeText, truncate_summary
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE, make_system_workflow_id
 from rescind._core.sweeper._delivery import SendSweepAlert
-from rescind._core.worker._approvals import find_pending_request
-from rescind._core.worker._attempt import get_client
-from rescind._core.worker._runtime import WorkerRuntime
-from rescind._core.worker._start_recovery import send_notice
+from rescind._core.worker.coordination._start_recovery import send_notice
+from rescind._core.worker.internal._approvals import find_pending_request
+from rescind._core.worker.runtime._attempt import get_client
+from rescind._core.worker.runtime._runtime import WorkerRuntime
 
 _LOG = logging.getLogger(__name__)
 

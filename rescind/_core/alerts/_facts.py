@@ -13,8 +13,8 @@ from rescind._core.ledger._report import build_report_from_ledger, strip_namespa
 from rescind._core.ledger._search import SagaSearch
 from rescind._core.resume._closed_run import describe_stop
 from rescind._core.temporal_reads._workflow_status import describe_owner_workflow
-from rescind._core.worker._attempt import get_client
-from rescind._core.worker._runtime import WorkerRuntime
+from rescind._core.worker.runtime._attempt import get_client
+from rescind._core.worker.runtime._runtime import WorkerRuntime
 
 _TIMEOUT_SECONDS = 2
 """An outage must not hold up an alert, which is then sent with the facts that were read so far."""

@@ -28,7 +28,7 @@ from temporalio.service import RPCError
 from rescind._core._timings import TIMINGS
 from rescind._core.alerts._delivery_errors import OTHER_PAGER_ADVICE, DeliveryError
 from rescind._core.alerts._models import Alert, AlertChannel, AlertConfig
-from rescind._core.worker._existing_activities import build_serialization_context
+from rescind._core.worker.runtime._existing_activities import build_serialization_context
 
 _JSON_FIELDS = (
     "key",

@@ -15,7 +15,7 @@ from rescind._core.protocol._keys import SagaId, parse_saga_id
 from rescind._core.protocol._payloads import BeginUnwindResult
 from rescind._core.protocol._saga_activities import RecordOverlappingCallInput
 from rescind._core.protocol._states import RecordState
-from rescind._core.worker._runtime import WorkerRuntime
+from rescind._core.worker.runtime._runtime import WorkerRuntime
 
 
 def create_find_step_activity(runtime: WorkerRuntime) -> Callable[..., Any]:

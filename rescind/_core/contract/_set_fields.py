@@ -46,7 +46,7 @@ class SetFields(FrozenModel, extra="forbid"):
         left: The values that the call sets.
     """
 
-    # Before-images store these two names, and `worker/_isolation.py` recognizes a `SetFields` by them.
+    # Before-images store these two names, and `worker/coordination/_isolation.py` recognizes a `SetFields` by them.
     was: dict[str, Any]
     left: dict[str, Any]
 

@@ -17,8 +17,8 @@ A history has less detail than the ledger, so a rebuilt step can need an operato
 - The activity was cancelled or timed out while it waited for an attempt to start. The repair assumes that an earlier
   attempt had run, so an operator may have to check the provider, even if the ledger lost nothing.
 - The step created a resource, such as a bucket, with the same ID as a deleted one that a committed saga had created.
-  The proof that the bucket is a new one (see `worker/_reused_names.py`) is lost. The bucket seems to belong to the
-  committed saga too, so an operator decides about the undo.
+  The proof that the bucket is a new one (see `worker/lookup/_reused_names.py`) is lost. The bucket seems to belong to
+  the committed saga too, so an operator decides about the undo.
 
 Locks and conflict checks can be incomplete after a repair:
 
@@ -41,7 +41,6 @@ from functools import partial
 
 from pydantic import JsonValue
 
-from rescind._core.failover._ledger_calls import REPAIR_EPOCH, StepChanges
 from rescind._core.failover._lost_decisions import apply_request_changes, restore_approval
 from rescind._core.failover._restored_steps import dump_undo_reason, seconds_since
 from rescind._core.failover._step_timeline import (
@@ -53,6 +52,7 @@ from rescind._core.failover._step_timeline import (
 )
 from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._errors import IllegalTransition
+from rescind._core.ledger._restore_calls import REPAIR_EPOCH, StepChanges
 from rescind._core.ledger._results import StepIsolation
 from rescind._core.protocol import _saga_activities
 from rescind._core.protocol._keys import make_effect_key

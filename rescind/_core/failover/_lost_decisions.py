@@ -22,7 +22,7 @@ from rescind._core.ledger._digests import KeyedDigests
 from rescind._core.ledger._results import EffectAddress
 from rescind._core.protocol._states import GateState
 from rescind._core.temporal_reads._history_call import APPROVAL_ACTIVITIES, APPROVAL_REQUESTS, HistoryCall
-from rescind._core.worker._approvals import record_approval_request
+from rescind._core.worker.internal._approvals import record_approval_request
 
 
 def get_request_state(activity: HistoryCall) -> GateState | None:

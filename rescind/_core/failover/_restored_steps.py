@@ -1,4 +1,4 @@
-"""Turns a step's activities into the `RestoredStep` that `ledger/failover.sql` merges with the ledger's row.
+"""Turns a step's activities into the `RestoredStep` that `ledger/sql/failover.sql` merges with the ledger's row.
 
 `fold_calls` describes the step's calls and lookups, and `describe_undo` one undo. Neither reads or writes the ledger:
 `_step_timeline.py` decides which of their results it lacks.
@@ -17,7 +17,7 @@ from rescind._core.contract._models import Restoration, UndoReason
 from rescind._core.contract._stored_texts import is_unrepeated_undo, was_not_started
 from rescind._core.contract._tool import Risk
 from rescind._core.contract._tool_names import format_tool_name
-from rescind._core.failover._ledger_calls import RestoredStep
+from rescind._core.ledger._restore_calls import RestoredStep
 from rescind._core.protocol._keys import get_application_queue, make_effect_key
 from rescind._core.protocol._locks import BLOCKED_FAILURE_TYPE
 from rescind._core.protocol._payloads import (

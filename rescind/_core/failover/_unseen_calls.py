@@ -16,7 +16,7 @@ from rescind._core.protocol._keys import SagaId
 from rescind._core.protocol._payloads import Notice, NoticeText
 from rescind._core.recovery._task_queues import has_quick_steps
 from rescind._core.temporal_reads._run_history import RunHistory
-from rescind._core.worker._start_recovery import send_notice
+from rescind._core.worker.coordination._start_recovery import send_notice
 
 _MAX_LISTED_WORKFLOWS = 20
 

@@ -35,25 +35,25 @@ from rescind._core._timings import TIMINGS
 from rescind._core.adapters._step_kind import can_duplicate, choose_repeat
 from rescind._core.contract._tool import AnyTool, Catalogue
 from rescind._core.failover._history_scan import HistoryScan
-from rescind._core.failover._ledger_calls import REPAIR_EPOCH, IncompleteEffect
 from rescind._core.failover._ledger_rebuild import LedgerRebuilder
 from rescind._core.failover._restore_check import check_for_restore
 from rescind._core.failover._unseen_calls import report_unseen_calls
 from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._errors import LedgerUnavailable
+from rescind._core.ledger._restore_calls import REPAIR_EPOCH, IncompleteEffect
 from rescind._core.ledger._results import EffectAddress
 from rescind._core.protocol._payloads import build_undo_spec
 from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUES
 from rescind._core.recovery._task_queues import confirm_task_queues, record_quick_steps, record_task_queue
-from rescind._core.worker._background import repeat_in_background, run_in_background
-from rescind._core.worker._isolation import build_step_isolation
-from rescind._core.worker._ledger import AttemptMemory, WorkerLedger
-from rescind._core.worker._lookup import compute_fingerprint
-from rescind._core.worker._runtime import WorkerRuntime
-from rescind._core.worker._start_recovery import request_recovery
-from rescind._core.worker._tool_values import LOST_VERSION, StoredStep, read_receipt
-from rescind._core.worker._wakeups import keep_waking
+from rescind._core.worker.coordination._isolation import build_step_isolation
+from rescind._core.worker.coordination._start_recovery import request_recovery
+from rescind._core.worker.coordination._wakeups import keep_waking
+from rescind._core.worker.lookup._lookup import compute_fingerprint
+from rescind._core.worker.runtime._background import repeat_in_background, run_in_background
+from rescind._core.worker.runtime._ledger import AttemptMemory, WorkerLedger
+from rescind._core.worker.runtime._runtime import WorkerRuntime
+from rescind._core.worker.runtime._tool_values import LOST_VERSION, StoredStep, read_receipt
 
 _LOG = logging.getLogger(__name__)
 

@@ -3,7 +3,8 @@
 Without this order, an overloaded worker would record attempts that have waited too long to make their call, and their
 outcomes would wait behind still more of them.
 
-`ConnectionPool.run` takes a turn for each statement. `worker/_admission.py` handles an attempt that is turned away.
+`ConnectionPool.run` takes a turn for each statement. `worker/runtime/_admission.py` handles an attempt that is turned
+away.
 """
 
 import asyncio
@@ -23,8 +24,8 @@ class Ticket:
         max_wait: The seconds after which the first statement is turned away with `LedgerBusy`. With None, it gets the
             pool's usual timeout.
         waited: The seconds that the first statement waited for its connection, once it has had one. The pool
-            sets it, and treats the attempt's statements as new work for as long as it is None. `worker/_forward.py`
-            adds it to the deadline of the step's call.
+            sets it, and treats the attempt's statements as new work for as long as it is None.
+            `worker/forward/_forward.py` adds it to the deadline of the step's call.
     """
 
     max_wait: float | None = None
@@ -32,9 +33,10 @@ class Ticket:
 
 
 current_ticket: ContextVar[Ticket | None] = ContextVar("rescind_ticket", default=None)
-"""Set by `worker/_interceptors.py` for each activity. `admit_attempt` replaces the ticket with one that has `max_wait`.
+"""Set by `worker/runtime/_interceptors.py` for each activity.
 
-A statement without a ticket, such as a worker's proof of presence, counts as work that has started.
+`admit_attempt` replaces the ticket with one that has `max_wait`. A statement without a ticket, such as a worker's proof
+of presence, counts as work that has started.
 """
 
 

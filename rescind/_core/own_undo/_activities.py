@@ -1,6 +1,6 @@
 """The activities behind `Saga.undo` and a workflow's plain calls to compensations.
 
-`_saga_undo.py` and `_compensation_calls.py` start them. `worker/_undo.py` calls `drop_unrelated_overlap` and
+`_saga_undo.py` and `_compensation_calls.py` start them. `worker/undo/_undo.py` calls `drop_unrelated_overlap` and
 `add_overlap_doubt` around an undo.
 
 A call *overlaps* a step if it is not the step's undo, but may undo some of its effect. Three facts describe that:
@@ -48,8 +48,8 @@ from rescind._core.protocol._payloads import (
 )
 from rescind._core.protocol._saga_activities import MatchedStep, RequestUndoResult
 from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
-from rescind._core.worker._runtime import WorkerRuntime
-from rescind._core.worker._undo_specs import choose_undo_specs
+from rescind._core.worker.runtime._runtime import WorkerRuntime
+from rescind._core.worker.undo._undo_specs import choose_undo_specs
 
 _MAX_MATCHES = 200
 """This many fit in one payload."""

@@ -20,13 +20,13 @@ from rescind._core.contract._tool import AnyTool
 from rescind._core.protocol._payloads import ForwardInput, UndoInput
 from rescind._core.protocol._saga_activities import CallOptions
 from rescind._core.protocol._states import RecordState
-from rescind._core.worker import _existing_activities, _runtime
-from rescind._core.worker._attempt import counted_attempt_number
-from rescind._core.worker._backoff import compute_retry_delay
-from rescind._core.worker._existing_activities import fetch_previous_error, timeout_error
-from rescind._core.worker._failures import to_application_error
-from rescind._core.worker._response_bodies import to_cause_with_body
-from rescind._core.worker._undo_calls import UndoCalls
+from rescind._core.worker.runtime import _existing_activities, _runtime
+from rescind._core.worker.runtime._attempt import counted_attempt_number
+from rescind._core.worker.runtime._backoff import compute_retry_delay
+from rescind._core.worker.runtime._existing_activities import fetch_previous_error, timeout_error
+from rescind._core.worker.runtime._failures import to_application_error
+from rescind._core.worker.runtime._response_bodies import to_cause_with_body
+from rescind._core.worker.undo._undo_calls import UndoCalls
 from rescind._temporal_compat import hide_activity_cancellation
 from rescind.evidence import Evidence
 
@@ -38,7 +38,7 @@ class ExplicitUndoCalls(UndoCalls):
     running compensation or its verification.
 
     Attributes:
-        _as_step: The call as a step's input, the form that the helpers in `worker/_existing_activities.py` take.
+        _as_step: The call as a step's input, the form that `worker/runtime/_existing_activities.py` takes.
         _closes_at: When the call's Schedule-To-Close timeout ends, by `time.monotonic`.
         _call_ends_at: When the timeout of the latest compensation or lookup ends, by the same clock.
         _attempts: The number of this call's attempts so far. `find_expired_limit` sets it.

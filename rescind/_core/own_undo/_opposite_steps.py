@@ -40,8 +40,8 @@ from rescind._core.own_undo._matching import (
 from rescind._core.protocol._keys import SagaId, split_saga_id
 from rescind._core.protocol._payloads import StepRef
 from rescind._core.protocol._states import RecordState
-from rescind._core.worker._failures import TooLate
-from rescind._core.worker._runtime import WorkerRuntime
+from rescind._core.worker.runtime._failures import TooLate
+from rescind._core.worker.runtime._runtime import WorkerRuntime
 
 _UNDONE_STATES = (RecordState.UNDOING, RecordState.UNDONE, RecordState.RESOLVED)
 

@@ -16,7 +16,7 @@ from temporalio.worker import Worker
 from rescind._core.ledger._routes import WorkerRoute
 from rescind._core.plugin._connection import get_initial_client, run_helper_worker, with_connection
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUES
-from rescind._core.worker._interceptors import OuterInterceptor
+from rescind._core.worker.runtime._interceptors import OuterInterceptor
 from rescind._temporal_compat import create_worker_task
 
 

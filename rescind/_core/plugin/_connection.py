@@ -19,7 +19,7 @@ from temporalio.service import ServiceClient
 from temporalio.worker import Worker
 
 from rescind._core._timings import TIMINGS
-from rescind._core.worker._background import run_in_background
+from rescind._core.worker.runtime._background import run_in_background
 
 _LOG = logging.getLogger(__name__)
 

@@ -29,10 +29,10 @@ from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind._core.reconciliation._search_attributes import require_search_attributes
 from rescind._core.sweeper._delivery import SendSweepAlert
 from rescind._core.sweeper._incidents import SweepAlertState
-from rescind._core.worker._background import repeat_in_background, run_in_background
-from rescind._core.worker._failures import truncated_message
-from rescind._core.worker._runtime import WorkerRuntime
-from rescind._core.worker._telemetry import create_startup_gauge
+from rescind._core.worker.runtime._background import repeat_in_background, run_in_background
+from rescind._core.worker.runtime._failures import truncated_message
+from rescind._core.worker.runtime._runtime import WorkerRuntime
+from rescind._core.worker.runtime._telemetry import create_startup_gauge
 
 _LOG = logging.getLogger(__name__)
 

@@ -19,7 +19,7 @@ from temporalio import activity
 from rescind._core.contract._errors import ToolRefused
 from rescind._core.contract._tool import AnyTool, Catalogue
 from rescind._core.protocol._payloads import ForwardInput, SettleInput, UndoInput
-from rescind._core.worker._runtime import WorkerRuntime
+from rescind._core.worker.runtime._runtime import WorkerRuntime
 from rescind._temporal_compat import get_activity_name
 
 Activities = Sequence[Callable[..., Any]]

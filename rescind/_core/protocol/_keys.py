@@ -148,7 +148,7 @@ def approval_digest(tool: str, request: JsonValue, key: str) -> str:
 
 
 def seal_digest(keys: Iterable[str]) -> str:
-    """Hash the applied keys, in any order. Sealing compares this with `standing_keys_digest` in ledger/saga.sql."""
+    """Hash the applied keys, in any order. Sealing compares this with `standing_keys_digest` in ledger/sql/saga.sql."""
     ordered = sorted(key.encode() for key in set(keys))
     return hashlib.sha256(b"".join(b"%d:%b," % (len(key), key) for key in ordered)).hexdigest()
 

@@ -1,6 +1,7 @@
-"""What an undo attempt knows about its step. `worker/_compensation.py` collects it, and `_undo_rules.py` judges it.
+"""What an undo attempt knows about its step.
 
-These classes exist only during an attempt, so their fields can be renamed. Only `UndoFacts.stored` has a stored format.
+`worker/undo/_compensation.py` collects it, and `_undo_rules.py` judges it. These classes exist only during an attempt,
+so their fields can be renamed. Only `UndoFacts.stored` has a stored format.
 
 ## Four facts about whether the lookup shows the effect
 
@@ -155,7 +156,7 @@ class LookupFacts:
         may_be_right: The lookup `is_blind`, but the effect may really be gone, because the records do not show that
             the lookup is unable to see the call. For example, a deploy has edited a lookup by key, perhaps only to add
             a log line. An operator then decides wherever "not found" would prevent the compensation. This is
-            `KeyDoubt.UNRECORDED` in `worker/_key_use.py`, whose table lists the cases.
+            `KeyDoubt.UNRECORDED` in `worker/lookup/_key_use.py`, whose table lists the cases.
         lacks_baseline: What the lookup finds may have existed before the call. The baseline was skipped on the wrong
             guess that the lookup searches by key.
         identity: The hash that identifies the effect which the lookup finds, if that is known.

@@ -1,4 +1,4 @@
-"""The worker's part of a hold past the pivot. `ledger/holds.sql` has the rules."""
+"""The worker's part of a hold past the pivot. `ledger/sql/holds.sql` has the rules."""
 
 from temporalio import activity
 from temporalio.api.common.v1 import WorkflowExecution

@@ -10,7 +10,7 @@ from rescind._core.contract._tool import Catalogue
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._recovery import EffectOutline
 from rescind._core.protocol._payloads import parse_origin
-from rescind._core.worker._undo_specs import find_local_tool
+from rescind._core.worker.undo._undo_specs import find_local_tool
 
 
 def is_irreversible(catalogue: Catalogue, effect: EffectOutline) -> bool:

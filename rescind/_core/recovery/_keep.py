@@ -33,9 +33,9 @@ from rescind._core.temporal_reads._workflow_status import (
     describe_saga_owner,
     describe_workflow_or_none,
 )
-from rescind._core.worker._approvals import identify_author
-from rescind._core.worker._attempt import get_client
-from rescind._core.worker._runtime import WorkerRuntime
+from rescind._core.worker.internal._approvals import identify_author
+from rescind._core.worker.runtime._attempt import get_client
+from rescind._core.worker.runtime._runtime import WorkerRuntime
 
 KEEP_SAGA_WORKFLOW = "rescind.KeepSaga"
 

@@ -1,4 +1,4 @@
-"""The workflow that times a last look in the background. `worker/_last_look.py` starts it, and has the rules."""
+"""The workflow that times a last look in the background. `worker/undo/_last_look.py` starts it, and has the rules."""
 
 from datetime import timedelta
 

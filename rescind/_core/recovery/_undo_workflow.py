@@ -64,7 +64,7 @@ from rescind._core.saga._scheduling import StepQueues, start_internal_activity
 from rescind._core.saga._state import SagaContext
 from rescind._core.saga._system_workflows import open_reconciliation
 from rescind._core.saga._unwind import finish_unwind, undo_steps
-from rescind._core.worker._undo_specs import find_local_tool
+from rescind._core.worker.undo._undo_specs import find_local_tool
 
 _UNDO_APPROVAL_STEP = "undo"
 """Must match the key suffix in the ledger's SQL function `undo_approval_key`."""

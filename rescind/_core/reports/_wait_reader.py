@@ -56,7 +56,7 @@ from rescind._core.temporal_reads._workflow_status import (
     describe_workflow_or_none,
     is_run_open,
 )
-from rescind._core.worker._existing_activities import unwrap_server_failure
+from rescind._core.worker.runtime._existing_activities import unwrap_server_failure
 
 _MAX_CHILDREN_CHECKED = 100
 

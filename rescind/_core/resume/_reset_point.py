@@ -54,7 +54,7 @@ _ENDING_ACTIVITIES = (activities.SEAL_ACTIVITY_NAME, *_REPORT_ACTIVITIES)
 _WORK_IS_MISSING = ("failed", "rejected", "was_held")
 """The values of `StepProgress.progress` for a step whose work the new run still has to do.
 
-`step_progress` in `ledger/resume.sql` defines the values. A step without an effect is `rejected` if an operator has
+`step_progress` in `ledger/sql/resume.sql` defines the values. A step without an effect is `rejected` if an operator has
 given it up, `was_held` if an operator may have done its work, and `called_again` or `replaced` if a later step has or
 may have taken its place. Otherwise it is `failed`. While an operator holds it, it is `held` instead.
 """

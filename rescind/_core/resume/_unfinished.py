@@ -31,8 +31,8 @@ from rescind._core.temporal_reads._workflow_status import (
     has_had_worker,
     is_run_open,
 )
-from rescind._core.worker._attempt import get_client
-from rescind._core.worker._runtime import WorkerRuntime
+from rescind._core.worker.runtime._attempt import get_client
+from rescind._core.worker.runtime._runtime import WorkerRuntime
 
 _HISTORY_TIMEOUT_SECONDS = 5
 """The history must not hold up the alert. The reconciliation's next poll reads it again."""

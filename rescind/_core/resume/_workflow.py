@@ -32,10 +32,10 @@ from rescind._core.reconciliation._payloads import action_rejected_error
 from rescind._core.resume._reset_point import ResetPlan, plan_reset
 from rescind._core.saga._scheduling import StepQueues, start_internal_activity
 from rescind._core.temporal_reads._workflow_status import describe_owner_workflow, describe_workflow_or_none
-from rescind._core.worker._approvals import identify_author
-from rescind._core.worker._attempt import get_client
-from rescind._core.worker._outage_log import OUTAGE_STATUSES
-from rescind._core.worker._runtime import WorkerRuntime
+from rescind._core.worker.internal._approvals import identify_author
+from rescind._core.worker.runtime._attempt import get_client
+from rescind._core.worker.runtime._outage_log import OUTAGE_STATUSES
+from rescind._core.worker.runtime._runtime import WorkerRuntime
 
 _UNKNOWN_OUTCOMES = (*OUTAGE_STATUSES, RPCStatusCode.INTERNAL, RPCStatusCode.UNKNOWN)
 

@@ -50,10 +50,10 @@ from rescind._core.temporal_reads._workflow_status import (
     describe_workflow_or_none,
     is_run_open,
 )
-from rescind._core.worker._failures import truncated_message
-from rescind._core.worker._outage_log import OUTAGE_STATUSES
-from rescind._core.worker._runtime import WorkerRuntime
-from rescind._core.worker._start_recovery import RecoveryOutcome, SagaRecovery
+from rescind._core.worker.coordination._start_recovery import RecoveryOutcome, SagaRecovery
+from rescind._core.worker.runtime._failures import truncated_message
+from rescind._core.worker.runtime._outage_log import OUTAGE_STATUSES
+from rescind._core.worker.runtime._runtime import WorkerRuntime
 
 _Owners = Mapping[Unfinished, OwnerWorkflowStatus]
 

@@ -45,7 +45,7 @@ from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind._core.saga._scheduling import start_internal_activity
 from rescind._core.sweeper._incidents import SweepAlertState, start_sweep_alert
 from rescind._core.temporal_reads._run_history import read_run
-from rescind._core.worker._start_recovery import DEFAULT_GRACE
+from rescind._core.worker.coordination._start_recovery import DEFAULT_GRACE
 
 SWEEP_WORKFLOW = "rescind.Sweep"
 

@@ -5,7 +5,8 @@ Until such a step is settled, only its run's history has the given result, in on
 - The input of the settle or fence activity, if the workflow has processed the completion.
 - Otherwise the result of the step's own activity, which is then not a `StepResult`.
 
-Only those activities are decoded, because a codec may be too slow for all. `worker/_completions.py` uses the results.
+Only those activities are decoded, because a codec may be too slow for all. `worker/lookup/_completions.py` uses the
+results.
 """
 
 from temporalio.api.history.v1 import HistoryEvent

@@ -8,7 +8,7 @@ from temporalio.exceptions import ApplicationError
 from rescind._core.contract._models import Grade, Restoration
 from rescind._core.protocol._payloads import EFFECT_REMAINS_FAILURE_TYPE, FailedAttempt
 from rescind._core.protocol._states import RecordState
-from rescind._core.worker._undo_errors import UNCONFIRMED_UNDO_PREFIX
+from rescind._core.worker.undo._undo_errors import UNCONFIRMED_UNDO_PREFIX
 from rescind.testing import _advice
 from rescind.testing.saga._names import INJECTED_PREFIX, UNDO_PREFIX
 

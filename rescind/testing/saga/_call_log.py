@@ -11,7 +11,7 @@ from rescind._core.adapters._lookup import Observation
 from rescind._core.contract._models import Absent
 from rescind._core.protocol._payloads import StepResult
 from rescind._core.protocol._states import RecordState
-from rescind._core.worker._tool_values import serialize_result
+from rescind._core.worker.runtime._tool_values import serialize_result
 from rescind.evidence import Conflict, Refused, Unproven
 
 type ToolFunction = Callable[[Any], Any]

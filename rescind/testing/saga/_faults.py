@@ -23,8 +23,8 @@ from rescind._core.protocol._keys import get_application_queue
 from rescind._core.protocol._payloads import ForwardInput, SealInput, StepRef, UndoInput
 from rescind._core.protocol._remote_calls import BeginRemoteInput
 from rescind._core.protocol._saga_activities import DeclarePivotInput
-from rescind._core.worker._runtime import fault_injector, lookup_fault_injector
-from rescind._core.worker._tool_values import build_tool_call
+from rescind._core.worker.runtime._runtime import fault_injector, lookup_fault_injector
+from rescind._core.worker.runtime._tool_values import build_tool_call
 from rescind.evidence import Refused, Unproven
 from rescind.testing._harness import SimulatedCrash
 from rescind.testing.saga._broken_undos import UndoHistory

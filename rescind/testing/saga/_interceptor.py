@@ -29,8 +29,8 @@ from rescind._core.protocol._payloads import ForwardInput, StepRef, UndoInput, i
 from rescind._core.protocol._remote_calls import BeginRemoteInput, FinishRemoteInput
 from rescind._core.protocol._saga_activities import DeclarePivotInput
 from rescind._core.saga._agent_frameworks import is_framework_read
-from rescind._core.worker._application_calls import WrapperInterceptor
-from rescind._core.worker._attempt import get_activity_state
+from rescind._core.worker.runtime._application_calls import WrapperInterceptor
+from rescind._core.worker.runtime._attempt import get_activity_state
 from rescind.testing.saga._faults import ActivityKey, Fault, FaultInjector, format_numbered_name
 from rescind.testing.saga._http._injector import watch_application_function
 

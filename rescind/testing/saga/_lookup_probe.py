@@ -32,11 +32,11 @@ from rescind._core.contract._tool import AnyTool
 from rescind._core.protocol._evidence import Finding
 from rescind._core.protocol._payloads import ForwardInput, StepResult
 from rescind._core.protocol._states import RecordState
-from rescind._core.worker._attempt import create_read_only_attempt
-from rescind._core.worker._failures import TooLate
-from rescind._core.worker._lookup import Sighting, look_up
-from rescind._core.worker._runtime import WorkerRuntime, compute_attempt_deadline, shield_attempt
-from rescind._core.worker._tool_values import build_call_from_input, make_call
+from rescind._core.worker.lookup._lookup import Sighting, look_up
+from rescind._core.worker.runtime._attempt import create_read_only_attempt
+from rescind._core.worker.runtime._failures import TooLate
+from rescind._core.worker.runtime._runtime import WorkerRuntime, compute_attempt_deadline, shield_attempt
+from rescind._core.worker.runtime._tool_values import build_call_from_input, make_call
 from rescind.testing import _advice
 from rescind.testing.saga._call_log import CallLog
 from rescind.testing.saga._patience import Patience

@@ -16,7 +16,7 @@ from rescind._core.contract._activity_checks import read_signature
 from rescind._core.protocol._keys import get_application_queue
 from rescind._core.protocol._payloads import ForwardInput
 from rescind._core.protocol._system_workflows import UndoSagaInput
-from rescind._core.worker._runtime import WorkerRuntime
+from rescind._core.worker.runtime._runtime import WorkerRuntime
 from rescind._temporal_compat import get_workflow_run_method, is_dynamic_workflow
 from rescind.recovery import start_undo
 from rescind.testing._world import Resettable, SupportsPendingEffect, World, enter_block

@@ -11,7 +11,7 @@ from psycopg import errors
 from pydantic import BaseModel, Field
 
 from rescind import Restoration, Result
-from rescind._core.worker._isolation import RunningUndo, StepConflict
+from rescind._core.worker.coordination._isolation import RunningUndo, StepConflict
 from rescind.evidence import Conflict
 from rescind.tools.postgres._manual_undo import build_scope, doubt_equal_data, find_manual_undo
 from rescind.tools.postgres._migration_models import MigrationMarker, Touched, Trial

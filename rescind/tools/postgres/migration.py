@@ -8,7 +8,7 @@ from functools import partial
 from temporalio import activity
 
 from rescind import Absent, Applied, Call, Receipt, Restoration, Risk, Tool, Unknown
-from rescind._core.worker._isolation import RunningUndo
+from rescind._core.worker.coordination._isolation import RunningUndo
 from rescind.evidence import Refused
 from rescind.evidence.postgres import proves
 from rescind.tools.postgres._identity import identify_migrated_database

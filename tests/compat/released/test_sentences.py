@@ -19,9 +19,9 @@ def test_sentences_of_the_last_release_are_unchanged() -> None:
 @pytest.mark.parametrize(
     ("path", "literal"),
     [
-        ("_core/ledger/forward.sql", f"'{POSSIBLE_DUPLICATE_MESSAGE}'"),
-        ("_core/ledger/operators.sql", f"'{KEEP_OWNER}'"),
-        ("_core/ledger/failover.sql", f'"{LOST_BEFORE_IMAGE_MARK}"'),
+        ("_core/ledger/sql/forward.sql", f"'{POSSIBLE_DUPLICATE_MESSAGE}'"),
+        ("_core/ledger/sql/operators.sql", f"'{KEEP_OWNER}'"),
+        ("_core/ledger/sql/failover.sql", f'"{LOST_BEFORE_IMAGE_MARK}"'),
         ("tools/postgres/_logical_schema.py", "'the ' || named.type || ' ' || named.identity"),
         ("tools/postgres/_schema_snapshot.py", "'the table ' ||"),
     ],

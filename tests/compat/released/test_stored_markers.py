@@ -25,7 +25,7 @@ MARKERS = {
     "rescind.tools.s3._object_snapshot:KEY_METADATA": "rescind-key",
     "rescind.tools.s3.bucket:KEY_TAG": "rescind-key",
     "rescind.tools.ec2.instance:KEY_TAG": "rescind-key",
-    "rescind._core.worker._attempt:_UNCOUNTED_ATTEMPTS_KEY": "rescind_idle",
+    "rescind._core.worker.runtime._attempt:_UNCOUNTED_ATTEMPTS_KEY": "rescind_idle",
 }
 QUERY_HASHES = {
     "rescind.tools.postgres._introspection:_TABLE_DEFINITIONS_QUERY": "8796db6349382894",

@@ -69,8 +69,8 @@ def test_wheel_contains_only_sdk_and_dev_packages(wheel: Path) -> None:
     }
     assert {
         "rescind/py.typed",
-        "rescind/_core/ledger/schema.sql",
-        "rescind/_core/ledger/migrations/004_attempt_deadlines.sql",
+        "rescind/_core/ledger/sql/schema.sql",
+        "rescind/_core/ledger/sql/migrations/004_attempt_deadlines.sql",
         "rescind/cli/project/worker.py.txt",
     } <= wanted
     information = f"{wheel.name.split('-py3')[0]}.dist-info/"

@@ -18,8 +18,8 @@ from rescind._core.ledger._results import (
     OpenGate,
 )
 from rescind._core.protocol._states import GateState
-from rescind._core.worker import _approvals
-from rescind._core.worker._runtime import WorkerRuntime
+from rescind._core.worker.internal import _approvals
+from rescind._core.worker.runtime._runtime import WorkerRuntime
 from rescind._temporal_compat import get_activity_name
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)

@@ -18,7 +18,7 @@ from rescind._core.protocol._labels import SagaLabels
 from rescind._core.protocol._operator_input import Hold, Identity
 from rescind._core.protocol._payloads import ForwardInput
 from rescind._core.protocol._states import GateState, RecordState, SagaState
-from rescind._core.worker import _approvals
+from rescind._core.worker.internal import _approvals
 from tests.rescind import toy_world as toy
 from tests.rescind.approvals.stub_worker import (
     ADDRESS,

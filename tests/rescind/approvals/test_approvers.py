@@ -10,7 +10,7 @@ from rescind._core.protocol._keys import make_foreign_saga_id
 from rescind._core.protocol._operator_input import AcceptedProof, Identity, IdentityMethod, Proof
 from rescind._core.protocol._states import RecordState, SagaState
 from rescind._core.protocol._system_workflows import UndoSagaInput
-from rescind._core.worker import _approvals
+from rescind._core.worker.internal import _approvals
 from tests.rescind.approvals.stub_worker import NEW, NOW, OLD, POLICY, SAGA, Worker
 
 UNDO = UndoSagaInput(saga="order/first", who="olga", why="sent in error", request_id="undo run")

@@ -40,7 +40,7 @@ def test_command_loads_no_worker(program, sagas, command):
     assert done.returncode == invoke(app, *words, environment=program.environment).code == 0, done.stderr
     assert "rescind.cli._app" in loaded
     assert loaded.isdisjoint(
-        {"rescind._core.plugin._plugin", "rescind._core.worker._runtime", "rescind.plans._executor"}
+        {"rescind._core.plugin._plugin", "rescind._core.worker.runtime._runtime", "rescind.plans._executor"}
     )
 
 

@@ -17,7 +17,7 @@ from rescind._core.ledger._report import build_report_from_ledger, strip_namespa
 from rescind._core.ledger._results import EffectAddress
 from rescind._core.protocol._cases import UnresolvedReason
 from rescind._core.protocol._states import RecordState
-from rescind._core.worker._origin import build_origin
+from rescind._core.worker.runtime._origin import build_origin
 from rescind._operator._formatting import format_headline
 from rescind.cli import ExitCode, Stopped
 from rescind.console._app import create_app

@@ -5,15 +5,14 @@ import re
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from functools import cache
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 from temporalio.api.failure.v1 import Failure
 from temporalio.api.history.v1 import ActivityTaskScheduledEventAttributes, HistoryEvent
 
-from rescind._core import ledger as ledger_package
 from rescind._core.failover._ledger_rebuild import LedgerRebuilder
+from rescind._core.ledger._install import load_sql_scripts
 from rescind._core.ledger._values import JsonDocument
 from rescind._core.temporal_reads._call_decoder import identify_call
 from rescind._core.temporal_reads._history_call import HistoryCall
@@ -121,7 +120,7 @@ def ended_ago(item: HistoryCall, hours: float) -> HistoryCall:
 @cache
 def read_signatures() -> dict[tuple[str, int], list[str]]:
     """Return the parameter names of each SQL function, by its name and their number."""
-    sql = "".join(file.read_text() for file in Path(ledger_package.__file__).parent.glob("*.sql"))
+    sql = "".join(text for name, text in load_sql_scripts().items() if not name.startswith("migrations/"))
     found = re.findall(r"create or replace function (\w+)\(([^)]+)\)", sql)
     return {(name, text.count(",") + 1): re.findall(r"(?:^|,)\s*(\w+)", text) for name, text in found}
 

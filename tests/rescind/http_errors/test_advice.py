@@ -12,7 +12,7 @@ from rescind import Restoration
 from rescind._core.contract._sentences import UNDO_WAIT_PREFIX
 from rescind._core.protocol._payloads import EFFECT_REMAINS_FAILURE_TYPE, FailedAttempt
 from rescind._core.protocol._states import RecordState
-from rescind._core.worker._undo_errors import UNCONFIRMED_UNDO_PREFIX
+from rescind._core.worker.undo._undo_errors import UNCONFIRMED_UNDO_PREFIX
 from rescind.testing import Fault, RunVerdict, SagaNotTried
 from rescind.testing.saga import _runner
 from rescind.testing.saga._broken_undos import UndoHistory, find_broken_undos

@@ -31,11 +31,11 @@ import psycopg
 import pytest
 
 from rescind import Restoration
-from rescind._core.failover._ledger_calls import ActivityAttempt, RestoredStep
 from rescind._core.ledger._forward_sagas import ForwardSagas
 from rescind._core.ledger._operator_calls import LookupFinding
 from rescind._core.ledger._recovery import Claimed
 from rescind._core.ledger._report import build_report_from_ledger
+from rescind._core.ledger._restore_calls import ActivityAttempt, RestoredStep
 from rescind._core.ledger._results import Blocked, Busy, EffectAddress, Go, LedgerRefusal, StepIsolation, Wait
 from rescind._core.ledger._step_row import UndoGo
 from rescind._core.ledger._waiters import Waiter, WaitingSagas

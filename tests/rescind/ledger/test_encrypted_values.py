@@ -11,7 +11,7 @@ from rescind._core.encryption._config import EncryptionConfig
 from rescind._core.ledger._facts import FACTS
 from rescind._core.ledger._requests import BeginRequest, FinishRequest, UndoBeginRequest
 from rescind._core.ledger._results import EffectAddress, Go, Refusal, Replay
-from rescind._core.worker._ledger import WorkerLedger
+from rescind._core.worker.runtime._ledger import WorkerLedger
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import Ledger, LedgerKeyUnavailable, install
 from tests.rescind.encryption.test_settings import Compression

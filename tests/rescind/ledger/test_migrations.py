@@ -275,5 +275,5 @@ def test_installation_on_current_ledger_locks_no_table(dsn: str, monkeypatch: py
 
 
 def test_every_sql_file_is_installed() -> None:
-    folder = Path(installer.__file__).parent
+    folder = Path(installer.__file__).with_name("sql")
     assert {path.relative_to(folder).as_posix() for path in folder.rglob("*.sql")} == set(load_sql_scripts())

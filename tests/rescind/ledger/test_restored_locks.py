@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from rescind._core.failover._ledger_calls import IncompleteEffect, RestoredStep
+from rescind._core.ledger._restore_calls import IncompleteEffect, RestoredStep
 from rescind._core.ledger._results import Go, LedgerRefusal, StepIsolation
 from rescind.ledger import Ledger
 from tests.rescind.ledger.contenders import create_contenders

@@ -22,7 +22,7 @@ from temporalio.worker import Worker
 
 from rescind import RescindPlugin
 from rescind._core.ledger._pool import ConnectionPool
-from rescind._core.worker._ledger import StepStore
+from rescind._core.worker.runtime._ledger import StepStore
 from tests.rescind.sagas import eventually
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import TOOLS, WORLDS

@@ -6,7 +6,7 @@ import pytest
 from psycopg.conninfo import make_conninfo
 from temporalio.worker import Worker
 
-from rescind._core.worker._background import run_in_background
+from rescind._core.worker.runtime._background import run_in_background
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.plugin.test_plugin import greet
 from tests.rescind.sagas import Sagas, eventually, until_called

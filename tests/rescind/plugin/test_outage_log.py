@@ -12,8 +12,8 @@ from temporalio.worker import Worker
 
 from rescind import Saga, idempotency_key, undoable
 from rescind._core._timings import TIMINGS
-from rescind._core.worker._attempt import get_client
-from rescind._core.worker._outage_log import OUTAGE_LOGGER, OutageLog
+from rescind._core.worker.runtime._attempt import get_client
+from rescind._core.worker.runtime._outage_log import OUTAGE_LOGGER, OutageLog
 from rescind.ledger import LedgerUnavailable
 from tests.rescind.plugin.test_lost_connection import relayed
 from tests.rescind.sagas import Sagas, eventually

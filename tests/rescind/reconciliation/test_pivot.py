@@ -7,7 +7,7 @@ import pytest
 
 from rescind import SagaReport
 from rescind._core.protocol._status import SagaStatus
-from rescind._core.worker import _settle
+from rescind._core.worker.lookup import _settle
 from rescind.recovery import Sweeping, UndoSagaInput, start_undo
 from tests.rescind.namespaces import define_task_queue
 from tests.rescind.reconciliation.driver import ReconciliationDriver

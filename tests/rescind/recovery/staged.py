@@ -38,8 +38,8 @@ from rescind._core.recovery._activities import create_recovery_activities
 from rescind._core.recovery._keep import create_keep_activities
 from rescind._core.temporal_reads._namespace import fetch_namespace_id
 from rescind._core.temporal_reads._workflow_status import describe_workflow_or_none
-from rescind._core.worker._runtime import WorkerRuntime
-from rescind._core.worker._saga_activities import create_saga_activities
+from rescind._core.worker.internal._saga_activities import create_saga_activities
+from rescind._core.worker.runtime._runtime import WorkerRuntime
 from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import Ledger, install
 from rescind.saga import QUERY

@@ -21,7 +21,7 @@ from rescind._core.recovery._keep import KeepSagaInput, KeepSagaWorkflow
 from rescind._core.temporal_reads._history_call import Role
 from rescind._core.temporal_reads._namespace import fetch_namespace_id
 from rescind._core.temporal_reads._workflow_status import list_runs
-from rescind._core.worker._ledger import WorkerLedger
+from rescind._core.worker.runtime._ledger import WorkerLedger
 from rescind._operator._submit import send_resolution
 from rescind.cli import Server
 from rescind.ledger import Ledger, LedgerBehind

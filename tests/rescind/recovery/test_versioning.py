@@ -44,8 +44,8 @@ from rescind._core.protocol._payloads import StepOrigin
 from rescind._core.protocol._system_workflows import reconciliation_id
 from rescind._core.reports._waits import Wait, WaitKind, WaitState
 from rescind._core.saga._saga import get_current_saga
-from rescind._core.worker import _versions
-from rescind._core.worker._origin import describe_activity_queue
+from rescind._core.worker.runtime import _versions
+from rescind._core.worker.runtime._origin import describe_activity_queue
 from tests.rescind.recovery.deployment import Deployment, wait_for_outcome
 from tests.rescind.sagas import Handle, eventually, until
 

@@ -146,7 +146,7 @@ async def test_savepoint_undoes_every_page_of_a_completed_child(
     sagas: Sagas, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The seal then no longer expects the child's steps."""
-    monkeypatch.setattr("rescind._core.worker._saga_activities._MAX_CHILD_PAGE", 2)
+    monkeypatch.setattr("rescind._core.worker.internal._saga_activities._MAX_CHILD_PAGE", 2)
     parts = [ChildSagaInput(things=["a", "b", "c"])]
     family = ParentSagaInput(world=world.name, parts=parts, savepoint=True, instead=["d"], after=[])
     handle = await sagas.start(MakeFamily.run, family)

@@ -215,7 +215,7 @@ async def test_sweeper_finishes_a_final_commit_that_no_worker_ran_before_the_ter
         raise ConnectionError
 
     with monkeypatch.context() as patch:
-        patch.setattr("rescind._core.worker._saga_activities.seal_saga", fail)
+        patch.setattr("rescind._core.worker.internal._saga_activities.seal_saga", fail)
         handle = await start(sagas, world, saga(PAY, FINAL_COMMIT, SHIP))
         await sagas.until(handle, "activity_task_scheduled", 2)
         await handle.terminate()

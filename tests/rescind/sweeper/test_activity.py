@@ -22,7 +22,7 @@ from rescind._core.reports._wait_reader import fetch_waits
 from rescind._core.sweeper._activity import Sweeper
 from rescind._core.sweeper._workflow import SWEEP_ACTIVITY, SweepInput, SweepResult
 from rescind._core.temporal_reads._workflow_status import is_workflow_open
-from rescind._core.worker._runtime import WorkerRuntime
+from rescind._core.worker.runtime._runtime import WorkerRuntime
 from rescind.reconciliation import reconciliation_id
 from rescind.recovery import Sweeping, undo_id
 from tests.rescind.recovery.staged import INSTANT, LONG, QUEUE, UNSERVED_QUEUE, Stage
@@ -400,7 +400,7 @@ async def test_final_commit_that_a_terminated_workflow_had_scheduled_is_finished
         )
     history = SimpleNamespace(final_seal=SimpleNamespace(digest=seal_digest([saga.at(1).key])))
     monkeypatch.setattr(
-        "rescind._core.worker._start_recovery.read_saga_history", AsyncMock(return_value=history)
+        "rescind._core.worker.coordination._start_recovery.read_saga_history", AsyncMock(return_value=history)
     )
 
     await sweep(stage)

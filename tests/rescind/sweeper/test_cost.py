@@ -12,7 +12,7 @@ from rescind._core.ledger._waiters import Waiter, WaitingSagas
 from rescind._core.protocol._keys import seal_digest
 from rescind._core.sweeper._activity import Sweeper
 from rescind._core.temporal_reads._workflow_status import is_workflow_open
-from rescind._core.worker._start_recovery import request_recovery
+from rescind._core.worker.coordination._start_recovery import request_recovery
 from rescind.recovery import undo_id
 from tests.rescind.recovery.staged import StagedSaga
 from tests.rescind.sagas import until

@@ -16,7 +16,7 @@ from rescind._core.reports._waits import WaitKind
 from rescind._core.saga import _interceptor
 from rescind._core.temporal_reads._saga_history import read_saga_history
 from rescind._core.temporal_reads._workflow_status import is_saga_forgotten
-from rescind._core.worker import _isolation
+from rescind._core.worker.coordination import _isolation
 from tests.rescind.namespaces import define_task_queue
 from tests.rescind.recovery.conftest import get_saga
 from tests.rescind.saga import scripted
@@ -54,7 +54,7 @@ async def test_failed_activity_of_a_child_does_not_hide_a_final_commit(sagas, wo
     world.plan["make x"] = ["refuse"] * 25
     child = saga(["gather", *[catch(step("x"))] * 25], COMMIT)
     with monkeypatch.context() as patch:
-        patch.setattr("rescind._core.worker._saga_activities.seal_saga", fail)
+        patch.setattr("rescind._core.worker.internal._saga_activities.seal_saga", fail)
         handle = await start(sagas, world, saga(step("a"), ["child", child], FINAL_COMMIT))
         seal = await wait_for_event(handle, "rescind.seal")
         await handle.terminate()

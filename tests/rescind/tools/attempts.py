@@ -9,7 +9,7 @@ from typing import Any
 from pydantic import JsonValue
 
 from rescind import Catalogue, Request, Tool
-from rescind._core.worker._attempt import AttemptContext, set_current_attempt
+from rescind._core.worker.runtime._attempt import AttemptContext, set_current_attempt
 from rescind.ledger import install
 from rescind.testing._harness import StepHarness, create_crashing_runtime
 

@@ -7,7 +7,7 @@ import psycopg
 
 from rescind import Call, Receipt
 from rescind._core.protocol._payloads import StepNeedsApproval
-from rescind._core.worker._attempt import get_activity_state
+from rescind._core.worker.runtime._attempt import get_activity_state
 from rescind.tools.postgres.migration import Migrate, migrate
 
 SHOP = """

@@ -11,7 +11,7 @@ from temporalio.testing import ActivityEnvironment
 from activities.settings import Settings
 from rescind import NEW, Grade, Receipt, RecordState, Repeat
 from rescind._core.protocol._payloads import StepRef
-from rescind._core.worker._settle import create_generic_settle_activity
+from rescind._core.worker.lookup._settle import create_generic_settle_activity
 from rescind.evidence import Refused, Unproven, classify_error
 from rescind.evidence._classification import AttemptOutcome
 from rescind.testing._harness import CrashPoint

@@ -8,7 +8,7 @@ from temporalio.client import Client, WorkflowFailureError
 from temporalio.worker import Worker
 
 from rescind import Call, Grade, Receipt, RescindPlugin, Saga, SagaReport
-from rescind._core.worker._isolation import StepConflict
+from rescind._core.worker.coordination._isolation import StepConflict
 from rescind.evidence import Refused
 from rescind.ledger import install
 from rescind.tools.postgres import MIGRATE, AddColumn, Migrate, add_column, drop_column

@@ -25,9 +25,10 @@ from rescind._core.ledger import _pool
 from rescind._core.ledger._errors import LedgerUnavailable
 from rescind._core.ledger._pool import ConnectionPool
 from rescind._core.ledger._turnstile import LedgerBusy, Ticket, Turnstile, current_ticket
-from rescind._core.worker import _forward, _forward_state, _runtime
-from rescind._core.worker._attempt import start_activity_state
-from rescind._core.worker._backoff import correct_backoff
+from rescind._core.worker.forward import _forward, _forward_state
+from rescind._core.worker.runtime import _runtime
+from rescind._core.worker.runtime._attempt import start_activity_state
+from rescind._core.worker.runtime._backoff import correct_backoff
 from tests.rescind.sagas import Handle, Sagas, until
 from tests.rescind.toy_workflows import WORKFLOWS, MakeThings, Plan
 from tests.rescind.toy_world import MAKE_IN_THREAD, TOOLS, World

@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from rescind._core.failover._ledger_calls import RestoredStep
+from rescind._core.ledger._restore_calls import RestoredStep
 from tests.rescind.worker.test_rules import new_script  # noqa: F401  (a fixture)
 
 pytestmark = pytest.mark.parametrize("new_script", ["plain"], indirect=True)

@@ -8,8 +8,8 @@ import pytest
 from pydantic import BaseModel, ConfigDict, Field, JsonValue, computed_field
 
 from rescind import Call, Receipt, Request, Result
-from rescind._core.worker._attempt import AttemptContext, remember, remembered, set_current_attempt
-from rescind._core.worker._isolation import store_before_image
+from rescind._core.worker.coordination._isolation import store_before_image
+from rescind._core.worker.runtime._attempt import AttemptContext, remember, remembered, set_current_attempt
 from tests.rescind.worker.provider import declare
 
 

@@ -10,8 +10,8 @@ from rescind._core.ledger._step_row import Fenced
 from rescind._core.protocol._evidence import Finding
 from rescind._core.protocol._payloads import SettleInput
 from rescind._core.protocol._states import RecordState
-from rescind._core.worker._completions import can_confirm, names_own_effect, read_completion
-from rescind._core.worker._lookup import Sighting
+from rescind._core.worker.lookup._completions import can_confirm, names_own_effect, read_completion
+from rescind._core.worker.lookup._lookup import Sighting
 from tests.rescind.worker.provider import declare
 
 

@@ -10,7 +10,7 @@ from temporalio import activity
 
 from rescind import Result, undoable
 from rescind._core.protocol._operator_input import returns_nothing
-from rescind._core.worker._result_fields import is_missing_value, list_result_fields
+from rescind._core.worker.lookup._result_fields import is_missing_value, list_result_fields
 
 
 @dataclass

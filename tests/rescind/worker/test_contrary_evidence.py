@@ -22,7 +22,7 @@ def notices(monkeypatch):
     async def keep(_runtime, _step, text):
         sent.append(text.key.partition("/")[0])
 
-    monkeypatch.setattr("rescind._core.worker._step_notices._send", keep)
+    monkeypatch.setattr("rescind._core.worker.coordination._step_notices._send", keep)
     return sent
 
 

@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from temporalio.api.history.v1 import HistoryEvent
 
-from rescind._core.worker._deadlines import find_next_deadline
+from rescind._core.worker.runtime._deadlines import find_next_deadline
 
 START = datetime(2027, 1, 1, tzinfo=UTC)
 CONTINUED = {

@@ -4,7 +4,7 @@ import pytest
 from temporalio.exceptions import ApplicationErrorCategory
 
 from rescind._core.protocol._states import RecordState
-from rescind._core.worker._failures import InFlight, TooLate, to_application_error
+from rescind._core.worker.runtime._failures import InFlight, TooLate, to_application_error
 from rescind.evidence import Evidence
 
 

@@ -14,8 +14,8 @@ from rescind import undoable
 from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.contract._tool import AnyTool
 from rescind._core.protocol._payloads import ForwardInput, parse_origin
-from rescind._core.worker import _tool_values
-from rescind._core.worker._origin import build_origin
+from rescind._core.worker.runtime import _tool_values
+from rescind._core.worker.runtime._origin import build_origin
 
 TYPO = {"amount": 1, "curency": "usd"}
 ALIASED = (str, Field("eur", validation_alias="ccy"))

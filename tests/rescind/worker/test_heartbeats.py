@@ -8,7 +8,7 @@ from datetime import timedelta
 import pytest
 from temporalio.testing import ActivityEnvironment
 
-from rescind._core.worker._attempt import auto_heartbeat
+from rescind._core.worker.runtime._attempt import auto_heartbeat
 from tests.rescind.namespaces import define_task_queue
 from tests.rescind.sagas import Sagas, eventually, until
 from tests.rescind.toy_workflows import MakeThings, Plan

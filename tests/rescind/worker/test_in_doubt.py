@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from rescind import Outcome, SagaState
-from rescind._core.worker import _runtime
+from rescind._core.worker.runtime import _runtime
 from tests.rescind.adapters import converted
 from tests.rescind.namespaces import define_task_queue
 from tests.rescind.sagas import Sagas, eventually

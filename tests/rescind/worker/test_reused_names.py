@@ -11,9 +11,9 @@ from rescind import Unknown, undoable
 from rescind._core.adapters._lookup import Baseline, dump_baseline
 from rescind._core.ledger._step_row import StepRow
 from rescind._core.protocol._evidence import Finding
-from rescind._core.worker._lookup import Sighting
-from rescind._core.worker._reused_names import _adds_only_id, describe_new_name, list_replaced_steps
-from rescind._core.worker._tool_values import read_receipt, to_stored_step
+from rescind._core.worker.lookup._lookup import Sighting
+from rescind._core.worker.lookup._reused_names import _adds_only_id, describe_new_name, list_replaced_steps
+from rescind._core.worker.runtime._tool_values import read_receipt, to_stored_step
 from tests.rescind.adapters.steps.conftest import isolated_declarations  # noqa: F401  (an autouse fixture)
 
 ABSENT = Baseline(lookup="absent", is_keyed=False)

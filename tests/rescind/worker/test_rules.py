@@ -11,14 +11,22 @@ from temporalio.client import Client
 from rescind import Catalogue
 from rescind._core._timings import TIMINGS
 from rescind._core.ledger._client import Ledger
-from rescind._core.worker._runtime import WorkerRuntime
+from rescind._core.worker.runtime._runtime import WorkerRuntime
 from tests.rescind.encryption.vault import make_keys
 from tests.rescind.ledger.script import check_rule, read_rules
 from tests.rescind.recovery.staged import install_ledger
 from tests.rescind.worker.script import Clock, WorkerScript
 
 TIMED_MODULES = (
-    "compensation existing_activities forward forward_state lookup runtime threads tool_values undo_calls"
+    "forward._forward",
+    "forward._forward_state",
+    "lookup._lookup",
+    "runtime._existing_activities",
+    "runtime._runtime",
+    "runtime._threads",
+    "runtime._tool_values",
+    "undo._compensation",
+    "undo._undo_calls",
 )
 
 
@@ -42,9 +50,9 @@ async def new_script(stack_environment, request):
             patch.setattr(TIMINGS, "lookup_retry_seconds", 1800)
             patch.setattr(TIMINGS, "min_lease_seconds", 3600)
             patch.setattr(TIMINGS, "max_lease_seconds", 3600)
-            patch.setattr("rescind._core.worker._step_notices._send", keep_notice)
-            for name in TIMED_MODULES.split():
-                patch.setattr(sys.modules[f"rescind._core.worker._{name}"], "time", clock)
+            patch.setattr("rescind._core.worker.coordination._step_notices._send", keep_notice)
+            for name in TIMED_MODULES:
+                patch.setattr(sys.modules[f"rescind._core.worker.{name}"], "time", clock)
             yield lambda: WorkerScript(
                 runtime.ledger, admin, connection, runtime=runtime, client=client, clock=clock
             )

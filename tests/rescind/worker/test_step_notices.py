@@ -8,7 +8,8 @@ import pytest
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core.protocol._payloads import StepRef
-from rescind._core.worker import _ledger, _step_notices
+from rescind._core.worker.coordination import _step_notices
+from rescind._core.worker.runtime import _ledger
 from rescind.ledger import LedgerUnavailable
 
 

@@ -14,11 +14,11 @@ from rescind._core.ledger._step_row import UndoGo
 from rescind._core.protocol._evidence import Declared, Finding
 from rescind._core.protocol._payloads import StepFacts, UndoInput, build_undo_spec
 from rescind._core.protocol._undo_facts import AttemptFacts, LedgerFacts, LookupFacts, ToolFacts, UndoFacts
-from rescind._core.worker._compensation import Compensation
-from rescind._core.worker._key_use import KeyDoubt
-from rescind._core.worker._lookup import NO_SIGHTING, Sighting
-from rescind._core.worker._tool_values import read_receipt, to_stored_step
-from rescind._core.worker._undo_calls import UndoCalls
+from rescind._core.worker.lookup._key_use import KeyDoubt
+from rescind._core.worker.lookup._lookup import NO_SIGHTING, Sighting
+from rescind._core.worker.runtime._tool_values import read_receipt, to_stored_step
+from rescind._core.worker.undo._compensation import Compensation
+from rescind._core.worker.undo._undo_calls import UndoCalls
 from tests.rescind.worker.provider import Payment, declare
 
 NOW, HOUR, DEFAULT_DELAY = datetime(2030, 1, 1, tzinfo=UTC), 3600, 10

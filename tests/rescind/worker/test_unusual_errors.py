@@ -12,7 +12,7 @@ from rescind import Call, Outcome, Request, Result, Tool
 from rescind._core.contract._errors import error_if_serializable, get_cause_message
 from rescind._core.contract._serialization import dump_request
 from rescind._core.protocol._payloads import ForwardInput
-from rescind._core.worker._tool_values import build_call_from_input
+from rescind._core.worker.runtime._tool_values import build_call_from_input
 from rescind.evidence import REFUSED, UNKNOWN, Evidence, NothingHappened, Refused, classify_error
 from rescind.evidence.aws import proves
 from tests.rescind.sagas import Sagas

@@ -10,7 +10,7 @@ from rescind._core.protocol._payloads import (
     OutstandingEffect,
     UndoOrder,
 )
-from rescind._core.worker._saga_activities import drop_oversized_orders
+from rescind._core.worker.internal._saga_activities import drop_oversized_orders
 
 
 @pytest.mark.parametrize(("count", "fits"), [(200, True), (2000, False)])

@@ -18,7 +18,7 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 from activities import catalogue
 from rescind import Saga, SagaReport, undoable, undoable_remote
-from rescind._core.worker._undo_calls import UndoCalls
+from rescind._core.worker.undo._undo_calls import UndoCalls
 from rescind.agents import AgentCalls, AgentOutcome
 from rescind.cli._app import app
 from rescind.evidence import Refused

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from rescind._core.adapters._signature import AnyFunction, is_async
-from rescind._core.worker._attempt import get_activity_state
+from rescind._core.worker.runtime._attempt import get_activity_state
 from rescind.evidence import Unproven
 from rescind.testing.saga._http._requests import LOST_RESPONSES, Failure, Injection, Request
 from rescind.testing.saga._http._transports import use_hook

@@ -6,7 +6,7 @@ import pytest
 
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
-from rescind._core.worker import _remote_steps
+from rescind._core.worker.remote import _remote_steps
 from tests.rescind.adapters.steps.app import App
 from tests.rescind.namespaces import new_namespace
 

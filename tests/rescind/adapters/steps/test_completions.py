@@ -11,8 +11,8 @@ from temporalio.api.workflowservice.v1 import ResetWorkflowExecutionRequest
 from temporalio.exceptions import ApplicationError
 
 from rescind import Saga, StepFailed, undoable
-from rescind._core.worker import _settle
-from rescind._core.worker._attempt import get_activity_state
+from rescind._core.worker.lookup import _settle
+from rescind._core.worker.runtime._attempt import get_activity_state
 from rescind.console._timeline import build_timeline
 from tests.rescind.adapters.steps.app import BODIES, SECOND, RunBody, call, get_outcome, in_saga, retries
 from tests.rescind.sagas import Sagas, eventually, until
@@ -25,7 +25,7 @@ def notices(monkeypatch):
     async def keep_notice(_runtime, _step, text):
         kinds.append(text.key.partition("/")[0])
 
-    monkeypatch.setattr("rescind._core.worker._step_notices._send", keep_notice)
+    monkeypatch.setattr("rescind._core.worker.coordination._step_notices._send", keep_notice)
     return kinds
 
 

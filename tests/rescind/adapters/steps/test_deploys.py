@@ -14,7 +14,7 @@ from temporalio.testing import ActivityEnvironment
 from rescind import Call, Receipt, Request, Restoration, Result, Saga, Tool, undoable
 from rescind._core.adapters._lookup import compute_checksum
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
-from rescind._core.worker._tool_values import (
+from rescind._core.worker.runtime._tool_values import (
     StoredStep,
     UnreadableStepError,
     read_receipt,
@@ -110,7 +110,9 @@ async def test_call_with_a_new_field_waits_for_a_new_worker_or_alerts(
 
     disks, pager = set(), Pager()
     new = build_tool(disks, EU)
-    monkeypatch.setattr("rescind._core.worker._scheduled_calls._LAST_ATTEMPT", 1000 if is_finished else 2)
+    monkeypatch.setattr(
+        "rescind._core.worker.forward._scheduled_calls._LAST_ATTEMPT", 1000 if is_finished else 2
+    )
     async with app.serve(tools=[build_tool(disks, {})], operations=True, alerts=[pager]):
         handle = await app.start(body)
         await (

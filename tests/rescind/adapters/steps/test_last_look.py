@@ -30,7 +30,7 @@ def notices(monkeypatch):
     async def keep_notice(_runtime, _step, text):
         keys.append(text.key)
 
-    monkeypatch.setattr("rescind._core.worker._step_notices._send", keep_notice)
+    monkeypatch.setattr("rescind._core.worker.coordination._step_notices._send", keep_notice)
     monkeypatch.setattr(TIMINGS, "default_provider_delay_seconds", HOUR.total_seconds())
     return keys
 

@@ -12,7 +12,7 @@ from temporalio.client import WorkflowUpdateFailedError
 from rescind import Saga, undoable
 from rescind._core._timings import TIMINGS
 from rescind._core.protocol._system_workflows import reconciliation_id
-from rescind._core.worker._threads import HeldThread
+from rescind._core.worker.runtime._threads import HeldThread
 from rescind.ledger import Ledger
 from rescind.recovery import Sweeping
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga, pause, retries
@@ -149,7 +149,7 @@ def test_held_thread_is_freed_once_its_loop_has_stopped() -> None:
 @pytest.mark.parametrize("final", [True, False])
 async def test_second_effect_after_the_commit_goes_to_an_operator(app: App, monkeypatch, final: bool) -> None:
     # Behave as if the worker were suspended.
-    monkeypatch.setattr("rescind._core.worker._threads._extend_until", lambda *_: asyncio.sleep(0))
+    monkeypatch.setattr("rescind._core.worker.runtime._threads._extend_until", lambda *_: asyncio.sleep(0))
     monkeypatch.setattr(TIMINGS, "own_reconciliation_seconds", 0)
     bank, app.namespace = Bank("charge"), await new_namespace(app.address, "late")
 

@@ -13,7 +13,7 @@ from rescind import Sensitive, ToolRefused, get_saga_report, undoable_remote
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from rescind._core.saga._saga import saga_of_this_workflow
-from rescind._core.worker import _remote_steps
+from rescind._core.worker.remote import _remote_steps
 from tests.rescind.adapters.steps.app import SECOND, RunBody, call, get_outcome, in_saga, then_pause
 from tests.rescind.adapters.steps.test_pending_calls import Service
 from tests.rescind.sagas import Sagas

@@ -9,7 +9,7 @@ from temporalio import activity
 
 from rescind import get_saga_report, undoable
 from rescind._core.contract._redaction import is_rescind_activity
-from rescind._core.worker._failures import truncated_message
+from rescind._core.worker.runtime._failures import truncated_message
 from rescind.evidence import NothingHappened, Refused, http
 from tests.rescind.adapters.steps.app import call, get_outcome, in_saga
 

@@ -10,7 +10,7 @@ from temporalio.exceptions import ApplicationError
 from rescind import Saga, SagaRefused, undoable
 from rescind._core.ledger._client import Ledger
 from rescind._core.protocol._locks import OnceInput
-from rescind._core.worker import _isolation, _workflow_retries
+from rescind._core.worker.coordination import _isolation, _workflow_retries
 from tests.rescind.adapters.steps.app import BODIES, SECOND, RunBody, call, get_outcome, pause, retries
 from tests.rescind.sagas import eventually
 

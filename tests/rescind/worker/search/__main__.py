@@ -17,6 +17,7 @@ import rescind_dev  # It starts PostgreSQL, which the copy in an archive cannot.
 from tests.rescind.worker.search.declarations import Declaration, Shape, list_declarations
 from tests.rescind.worker.search.judge import list_violations
 from tests.rescind.worker.search.life import read_lives
+from tests.rescind.worker.search.old_layout import add_current_names
 from tests.rescind.worker.search.recording import RELEASE_ARCHIVE, Recording, write_recording
 from tests.rescind.worker.search.report import Report
 
@@ -56,6 +57,8 @@ async def _open_library(library: Path | None) -> AsyncGenerator[Callable[..., An
             f"{sys.path[0]}/rescind_dev"
         )  # A release also imports modules that are gone.
     import rescind  # noqa: PLC0415  (the path must be set first)
+
+    add_current_names()
     from tests.rescind.worker.search import engine, explorer  # noqa: PLC0415  (likewise)
 
     assert not library or Path(rescind.__file__).is_relative_to(sys.path[0]), f"{library} has no Rescind"

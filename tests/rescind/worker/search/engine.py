@@ -17,8 +17,8 @@ from rescind import Catalogue
 from rescind._core.adapters import _result_checks
 from rescind._core.ledger import _install, _pool
 from rescind._core.reconciliation import _activities as reconciliation
-from rescind._core.worker import _step_notices
-from rescind._core.worker._runtime import WorkerRuntime
+from rescind._core.worker.coordination import _step_notices
+from rescind._core.worker.runtime._runtime import WorkerRuntime
 from rescind.ledger import install
 from rescind_dev._temporary import TemporaryPostgres
 from tests.rescind.worker.search.activities import ask_world
@@ -149,7 +149,7 @@ def _patch_worker(engine: Engine) -> None:
         """No server runs a workflow in the background."""
 
     _step_notices._send = send_notice
-    if last_look := sys.modules.get("rescind._core.worker._last_look"):  # Releases up to 0.11.0 lack it.
+    if last_look := sys.modules.get("rescind._core.worker.undo._last_look"):  # Releases up to 0.11.0 lack it.
         last_look._start_workflow = skip_last_look
     reconciliation.skip_backoff = skip_backoff
     engine.runtime.ledger._execute = engine.execute

@@ -17,9 +17,9 @@ from temporalio.testing import ActivityEnvironment
 
 from rescind import Catalogue, Risk
 from rescind._core.failover import _watcher
-from rescind._core.failover._ledger_calls import RestoredStep
 from rescind._core.ledger._recovery import Extent
 from rescind._core.ledger._requests import BeginRequest, FinishRequest
+from rescind._core.ledger._restore_calls import RestoredStep
 from rescind._core.ledger._results import EffectAddress, LedgerRefusal
 from rescind._core.protocol._keys import seal_digest
 from rescind._core.protocol._operator_input import Action
@@ -35,16 +35,17 @@ from rescind._core.protocol._payloads import (
 )
 from rescind._core.reconciliation._activities import _OperatorActionHandler, _to_unresolved_step
 from rescind._core.reconciliation._payloads import OperatorActionInput, OperatorInput, UnresolvedStep
-from rescind._core.worker._attempt import start_activity_state
-from rescind._core.worker._forward import create_forward_activity
-from rescind._core.worker._origin import OriginHeaders
-from rescind._core.worker._settle import create_generic_settle_activity
-from rescind._core.worker._undo import create_undo_activity
+from rescind._core.worker.forward._forward import create_forward_activity
+from rescind._core.worker.lookup._settle import create_generic_settle_activity
+from rescind._core.worker.runtime._attempt import start_activity_state
+from rescind._core.worker.runtime._origin import OriginHeaders
+from rescind._core.worker.undo._undo import create_undo_activity
 from rescind.evidence._classification import AttemptOutcome
 from tests.rescind.worker.search.activities import ask_world, declare
 from tests.rescind.worker.search.conversation import Conversation
 from tests.rescind.worker.search.declarations import Declaration
 from tests.rescind.worker.search.engine import NAMESPACE, Engine
+from tests.rescind.worker.search.old_layout import send_request
 from tests.rescind.worker.search.plain_saga import OPERATOR_SECONDS, WORK_SECONDS, compute_backoff
 from tests.rescind.worker.search.provider import NEW_PLAN
 
@@ -288,9 +289,10 @@ class Workflows:
     async def _pass_pivot(self) -> None:
         pivot = EffectAddress(self._saga_id, 0, _PIVOT_KEY, (1,))
         await self._ledger.declare_pivot(pivot, seal_digest([]))
-        await self._ledger.begin(
+        await send_request(
+            self._ledger.begin,
             pivot,
-            BeginRequest(
+            request=BeginRequest(
                 tool="pivot",
                 version=1,
                 repeat=self._worker.tool.repeats,
@@ -301,7 +303,9 @@ class Workflows:
                 origin={"run_id": _RUN},
             ),
         )
-        await self._ledger.finish(pivot, 1, FinishRequest(AttemptOutcome.APPLIED, result=1))
+        await send_request(
+            self._ledger.finish, pivot, 1, request=FinishRequest(outcome=AttemptOutcome.APPLIED, result=1)
+        )
 
     async def _report_failure(self) -> None:
         await self._ledger.ask(

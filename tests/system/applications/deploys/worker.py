@@ -81,9 +81,10 @@ async def serve(queues: list[str]) -> None:
     """Serve the task queues until SIGTERM. The worker of the remote steps has no plugin."""
     install(os.environ["RESCIND_LEDGER_DSN"])
     get_client().timeout = 60  # a busy machine must add no fault
-    with suppress(ImportError):  # 0.7.0 lacks this module
-        calls = import_module("rescind._core.worker._scheduled_calls")
-        calls._ALERT_ATTEMPT, calls._LAST_ATTEMPT = 3, 1000  # alert early, and outlast the other cells
+    for package in ("worker.forward", "worker"):  # the second is that of 0.11.0, and 0.7.0 lacks the module
+        with suppress(ImportError):
+            calls = import_module(f"rescind._core.{package}._scheduled_calls")
+            calls._ALERT_ATTEMPT, calls._LAST_ATTEMPT = 3, 1000  # alert early, and outlast the other cells
     client, plain_client, stop = await connect(plugins=[PLUGIN]), await connect(), asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
 

@@ -18,12 +18,12 @@ from rescind import Catalogue
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.failover._history_scan import HistoryScan
-from rescind._core.failover._ledger_calls import ActivityAttempt
 from rescind._core.failover._ledger_rebuild import LedgerRebuilder
 from rescind._core.failover._watcher import complete_effects
+from rescind._core.ledger._restore_calls import ActivityAttempt
 from rescind._core.temporal_reads._history_call import HistoryCall, Role
-from rescind._core.worker._ledger import WorkerLedger
-from rescind._core.worker._remote_steps import build_remote_tools
+from rescind._core.worker.remote._remote_steps import build_remote_tools
+from rescind._core.worker.runtime._ledger import WorkerLedger
 from rescind.recovery import reconcile_restored_ledger
 from tests.support.exemptions import Exemption, count_exemptions
 from tests.support.postgres_cluster import DurablePostgres

@@ -1,0 +1,1 @@
+"""Runs a step's call, and records its attempt and outcome."""

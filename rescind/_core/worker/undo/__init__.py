@@ -1,0 +1,1 @@
+"""Runs and verifies a step's compensation."""
