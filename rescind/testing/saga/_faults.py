@@ -18,9 +18,10 @@ from temporalio.exceptions import ApplicationError
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.approvals._payloads import RequestApprovalInput
+from rescind._core.contract._errors import get_failure_type
 from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool
 from rescind._core.protocol._keys import get_application_queue
-from rescind._core.protocol._payloads import ForwardInput, SealInput, StepRef, UndoInput
+from rescind._core.protocol._payloads import ForwardInput, SealInput, StepNeedsApproval, StepRef, UndoInput
 from rescind._core.protocol._remote_calls import BeginRemoteInput
 from rescind._core.protocol._saga_activities import DeclarePivotInput
 from rescind._core.worker.runtime._runtime import fault_injector, lookup_fault_injector
@@ -401,6 +402,9 @@ class FaultInjector:
         except SimulatedCrash:
             activity.raise_complete_async()  # never completed, so the attempt times out
         except Exception as error:
+            if get_failure_type(error) == StepNeedsApproval.__name__:
+                del self.steps[step]  # another activity makes the call, once it is approved
+                raise
             self.failures[step] = f"{name}: {error}"
             if isinstance(params, UndoInput):
                 self.undos.note_failure(name, error, started)
