@@ -20,12 +20,10 @@ from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError, RPCStatusCode
 
 from rescind import RecordState
-from rescind._core.ledger._requests import FinishRequest
 from rescind._core.ledger._results import EffectAddress
 from rescind._core.ledger._views import EffectView, SagaView
 from rescind._core.protocol._states import UndoOutcome
 from rescind._core.temporal_reads._workflow_status import is_workflow_open
-from rescind.evidence._classification import AttemptOutcome
 from rescind.mcp._connection import Connection
 from rescind.mcp._records import format_workflow_prefix
 from rescind.mcp._sources import ToolSource
@@ -172,9 +170,7 @@ class Scheduler:
             await connection.ledger.undo_finish(address, step.undo_try, UndoOutcome.FAILED, error=_KILLED)
         elif step.attempt in step.unproven and (tool := self._tools.get(step.tool)):
             late = tool.late_for.total_seconds()
-            await connection.ledger.finish(
-                address, step.attempt, FinishRequest(AttemptOutcome.UNKNOWN, late=late)
-            )
+            await connection.ledger.record_lost_attempt(address, step.attempt, late)
 
     async def _wait_for_unfinished_undo(self, connection: Connection) -> None:
         """Wait for an undo that its proxy no longer waits for. The caller holds the request lock."""

@@ -25,10 +25,8 @@ from temporalio.worker import (
 )
 
 from rescind._core.contract._tool import get_activity_names
-from rescind._core.ledger._requests import FinishRequest
 from rescind._core.ledger._results import EffectAddress
 from rescind.evidence import Refused
-from rescind.evidence._classification import AttemptOutcome
 from rescind.ledger import LedgerError
 from rescind.mcp._connection import Connection
 from rescind.mcp._records import format_workflow_prefix, get_session
@@ -201,9 +199,7 @@ class WriteGuard(Interceptor):
             for step in saga.effects:
                 if step.attempt in step.unproven and (change, step.attempt) not in self._ended_attempts:
                     address = EffectAddress(saga.id, saga.epoch, step.key, step.seq)
-                    await connection.ledger.finish(
-                        address, step.attempt, FinishRequest(AttemptOutcome.UNKNOWN, late=late)
-                    )
+                    await connection.ledger.record_lost_attempt(address, step.attempt, late)
                     self._ended_attempts.add((change, step.attempt))
 
 

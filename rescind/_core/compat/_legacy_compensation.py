@@ -33,8 +33,9 @@ from rescind._core.adapters._undoable import UndoableActivity
 from rescind._core.compat._find_step_payloads import FIND_COMPENSATED_STEP_ACTIVITY, FindCompensatedStepInput
 from rescind._core.contract._sentences import OTHER_RUN_ORIGIN
 from rescind._core.own_undo._call_as_undo import run_as_compensation
-from rescind._core.own_undo._compensation_calls import OutboundCall, make_stuck_error, raise_if_task_cancelled
+from rescind._core.own_undo._compensation_calls import make_stuck_error, raise_if_task_cancelled
 from rescind._core.own_undo._matching import CompensationCall, Declaration, find_compensated_tools
+from rescind._core.own_undo._outbound_call import OutboundCall
 from rescind._core.own_undo._saga_undo import move_to_records
 from rescind._core.protocol._keys import shorten_id
 from rescind._core.protocol._report import Record

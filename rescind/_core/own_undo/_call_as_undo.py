@@ -15,12 +15,9 @@ This is workflow code, so a change to the commands that it issues needs a new `P
 also calls `run_as_compensation`, for the histories of earlier releases.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from datetime import timedelta
-from typing import TYPE_CHECKING
 
 from temporalio import workflow
 from temporalio.common import Priority, RetryPolicy
@@ -37,6 +34,7 @@ from rescind._core.adapters._step_kind import is_remote_tool
 from rescind._core.contract._errors import get_cause_message, raise_if_taken_over
 from rescind._core.contract._models import Grade, Restoration
 from rescind._core.contract._tool import ATTEMPT_OVERHEAD
+from rescind._core.own_undo._outbound_call import OutboundCall
 from rescind._core.protocol import _saga_activities as activities
 from rescind._core.protocol._payloads import ExplicitUndoResult, UndoInput, UndoSpec
 from rescind._core.protocol._report import Record
@@ -48,9 +46,6 @@ from rescind._core.saga._scheduling import (
 )
 from rescind._core.saga._state import SagaContext
 from rescind._core.saga._step import read_failed_attempt
-
-if TYPE_CHECKING:
-    from rescind._core.own_undo._compensation_calls import OutboundCall
 
 
 async def compensate_if_open(
