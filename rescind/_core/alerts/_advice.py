@@ -5,6 +5,7 @@ a command for the saga with `format_options`, and put a warning into the text of
 alert then never shows the command without its warning.
 """
 
+from rescind._core.contract._stored_texts import offers_resume
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.protocol._cases import Case, classify_step
 from rescind._core.protocol._formatting import format_command, format_tool_command
@@ -81,8 +82,7 @@ def _format_bulk_command(
 
 
 def _can_resume(status: ReconciliationStatus, options: list[Option]) -> bool:
-    # `describe_unfinished_saga` puts this command into the action only if the workflow can be reset.
-    can_reset = status.unfinished is not None and "rescind resume " in status.unfinished.to_do
+    can_reset = status.unfinished is not None and offers_resume(status.unfinished.to_do)
     return can_reset or any(option.verb == "resume" for option in options)
 
 

@@ -42,6 +42,9 @@ OTHER_RUN_ORIGIN = "from an earlier run or a child saga"
 GRADES_PREFIX = "grades of the compensations: "
 """Starts a line of a saga's details in the Web UI."""
 
+RESUME_COMMAND_PREFIX = "rescind resume "
+"""Starts a command that the finding about an unfinished saga names only if its workflow can be reset."""
+
 LAST_ERROR_PREFIX = "; last error: "
 """Precedes an error that a finding quotes, which ends the finding. A redacted alert is cut here."""
 

@@ -6,8 +6,12 @@ process passes a value instead, and a new stored fact gets a field.
 """
 
 import re
+from collections.abc import Sequence
+
+from pydantic import JsonValue
 
 from rescind._core.contract import _sentences
+from rescind._core.contract._models import Grade
 
 _WAIT_PREFIXES = (
     _sentences.RETRY_WAIT_PREFIX,
@@ -101,7 +105,21 @@ def remove_last_error(problem: str) -> str:
     return problem.partition(_sentences.LAST_ERROR_PREFIX)[0]
 
 
+def offers_resume(to_do: str) -> bool:
+    """Return whether the finding about an unfinished saga was written for a workflow that can be reset."""
+    return _sentences.RESUME_COMMAND_PREFIX in to_do
+
+
 # Labels in Temporal
+
+
+def read_grades(table: Sequence[JsonValue]) -> list[Grade]:
+    """Return the grades in the last line of a seal's table."""
+    line = str(table[-1]) if table else ""
+    if not line.startswith(_sentences.GRADES_PREFIX):
+        return []
+    names = line.removeprefix(_sentences.GRADES_PREFIX).split(", ")
+    return [grade for grade in Grade if grade in names]
 
 
 def is_decision_timer(label: str) -> bool:

@@ -8,6 +8,7 @@ from temporalio.client import Client
 
 from rescind._core.contract._models import Grade
 from rescind._core.contract._sentences import KEEP_TERMINATION_REASON
+from rescind._core.contract._stored_texts import read_grades
 from rescind._core.protocol import _saga_activities
 from rescind._core.protocol._checkpoint import SAGA_HEADER
 from rescind._core.protocol._keys import SagaId, parse_saga_id
@@ -17,7 +18,6 @@ from rescind._core.protocol._status import SagaStatus
 from rescind._core.protocol._system_workflows import RECONCILE_WORKFLOW, UNDO_SAGA_WORKFLOW
 from rescind._core.reports._history_steps import HistoryStep, list_steps
 from rescind._core.reports._run_chain import get_previous_run, is_retry
-from rescind._core.saga._ui_details import read_grades
 from rescind._core.temporal_reads._history_call import (
     REPORT_ACTIVITIES,
     UNWIND_ACTIVITIES,

@@ -68,8 +68,8 @@ class _Ending:
 async def describe_unfinished_saga(runtime: WorkerRuntime, saga: OpenSaga) -> tuple[SweepFinding, bool]:
     """Return the alert's finding, which has only names, and whether it may soon change.
 
-    Also store it for the views that read only the ledger. `alerts/_advice.py` searches the finding's `to_do` for
-    "rescind resume " to learn whether the workflow can be reset, so name that command only if it can.
+    Also store it for the views that read only the ledger. `offers_resume` learns from the finding's `to_do` whether the
+    workflow can be reset, so name `rescind resume` only if it can.
     """
     name = strip_namespace(saga.id)
     client = get_client()

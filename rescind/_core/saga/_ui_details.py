@@ -7,7 +7,6 @@ adds: it is stored in histories, and `read_grades` must still parse it.
 import contextvars
 from collections.abc import Callable, Collection, Sequence
 
-from pydantic import JsonValue
 from pydantic_core import to_json
 from temporalio.api.sdk.v1 import WorkflowMetadata
 
@@ -134,13 +133,6 @@ def append_deferred_calls(table: list[str], calls: Sequence[str]) -> list[str]:
 def append_grades(table: list[str], grades: Collection[Grade]) -> list[str]:
     """Add a last line to a seal's table, which is all that the history keeps of a local seal."""
     return [*table, "", GRADES_PREFIX + ", ".join(grades)] if grades else table
-
-
-def read_grades(table: JsonValue) -> list[Grade]:
-    """Return what `append_grades` added to a table."""
-    line = str(table[-1]) if isinstance(table, list) and table else ""
-    names = line.removeprefix(GRADES_PREFIX).split(", ") if line.startswith(GRADES_PREFIX) else []
-    return [grade for grade in Grade if grade in names]
 
 
 def render_ended_sagas(reports: Sequence[SagaReport], total: int) -> str:
