@@ -133,5 +133,5 @@ async def _restore_vote(ledger: Ledger, at: EffectAddress, activity: HistoryCall
         verdict=vote.verdict.value,
         who=status.author or vote.who,
         note=vote.note,
-        word=vote.decision_id,
+        decision_id=vote.decision_id,
     )

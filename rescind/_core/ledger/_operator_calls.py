@@ -146,9 +146,9 @@ class OpenSaga:
 
 @dataclass(frozen=True, slots=True)
 class LookupFinding:
-    """The lookup's finding (`words`) at the time of an operator's decision, and whether it contradicts the decision."""
+    """The lookup's finding at the time of an operator's decision, and whether it contradicts the decision."""
 
-    words: str
+    text: str
     disagrees: bool = False
 
 
@@ -241,7 +241,7 @@ class ApprovalMethods(LedgerConnection):
         verdict: str,
         who: str | Identity,
         note: str | None,
-        word: str,
+        decision_id: str,
     ) -> GateAnswer | LedgerRefusal:
         """Record an approver's decision.
 
@@ -251,7 +251,7 @@ class ApprovalMethods(LedgerConnection):
             verdict: `approve` or `reject`.
             who: The approver. A plain name is recorded as unverified.
             note: The reason for the decision.
-            word: The decision ID. A decision that is resent with the same ID is applied only once.
+            decision_id: Identifies the decision, which is applied only once if it is resent.
         """
         return await self._call_function(
             _DECODE_APPROVAL,
@@ -263,7 +263,7 @@ class ApprovalMethods(LedgerConnection):
             verdict,
             _to_identity(who).name,
             truncate_message(note),
-            word,
+            decision_id,
             dump_author(who),
         )
 
@@ -303,7 +303,7 @@ class UnresolvedCalls(LedgerConnection):
         who: str | Identity,
         note: str | None = None,
         result: JsonValue = None,
-        word: str | None = None,
+        decision_id: str | None = None,
         seen: LookupFinding | None = None,
         seconds: float | None = None,
         corrects: bool = False,
@@ -318,7 +318,7 @@ class UnresolvedCalls(LedgerConnection):
             who: The operator. A plain name is recorded as unverified.
             note: The reason for the decision.
             result: The tool result that the operator confirms.
-            word: The decision ID. A decision that is resent with the same ID is applied only once.
+            decision_id: Identifies the decision, which is applied only once if it is resent.
             seen: The lookup's finding. If it contradicts the verdict `done`, the effect is resolved with residue.
             seconds: How long a hold lasts. Zero ends the current hold, whoever has it.
             corrects: Whether the decision may replace a `done` that the lookup contradicted, or an unrepeated undo.
@@ -327,7 +327,7 @@ class UnresolvedCalls(LedgerConnection):
         """
         finding: JsonValue = None
         if seen is not None:
-            finding = {"words": seen.words[:10_000], "disagrees": seen.disagrees}
+            finding = {"words": seen.text[:10_000], "disagrees": seen.disagrees}
         options: dict[str, JsonValue] = {"seconds": seconds, "fingerprint": fingerprint}
         if corrects:
             options["corrects"] = True
@@ -343,7 +343,7 @@ class UnresolvedCalls(LedgerConnection):
             _to_identity(who).name,
             truncate_message(note),
             encode_optional_jsonb(result),
-            word,
+            decision_id,
             JsonDocument(finding, encrypt=["words"]),
             dump_author(who),
             JsonDocument(options),

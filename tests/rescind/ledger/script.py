@@ -243,7 +243,7 @@ class Script:
             "key": at.key,
             "keys": [self.step],
         }
-        context |= {"attempt": attempt, "word": uuid.uuid4().hex} | DEFAULTS["*"]
+        context |= {"attempt": attempt, "decision_id": uuid.uuid4().hex} | DEFAULTS["*"]
         required = [name for name, each in [*parameters.items()][1:] if each.default is each.empty]
         values = (
             {name: context[name] for name in required if name in context} | DEFAULTS.get(method, {}) | options

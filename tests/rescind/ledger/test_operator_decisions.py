@@ -42,7 +42,7 @@ async def test_decision_is_graded_by_the_lookup_and_journaled(
     view = await ledger.show(at.saga)
     assert view.effects[0].restoration == {"grade": grade, "detail": detail}
     entry = view.journal[-1].body
-    assert (entry["who"], entry.get("seen", {}).get("words")) == ("anna", seen and seen.words)
+    assert (entry["who"], entry.get("seen", {}).get("words")) == ("anna", seen and seen.text)
 
 
 async def test_proof_is_used_by_the_decision_that_carried_it(ledger: Ledger, address: At) -> None:
@@ -78,11 +78,15 @@ async def test_another_name_is_not_a_second_approver(ledger: Ledger, address: At
     at = address()
     await ledger.ask(at, run="run", digest="seen", people=2, seconds=600, shown={})
     for name in ("me", "ME "):
-        answer = await ledger.decide(at, digest="seen", verdict="approve", who=name, note=None, word=name)
+        answer = await ledger.decide(
+            at, digest="seen", verdict="approve", who=name, note=None, decision_id=name
+        )
     assert answer.why is Refusal.APPROVED_TWICE
     for name, policy in (("anna", "first"), ("anna@example.com", "second")):
         anna = Identity(name=name, method=IdentityMethod.SSH, policy=policy)
-        status = await ledger.decide(at, digest="seen", verdict="approve", who=anna, note=None, word=name)
+        status = await ledger.decide(
+            at, digest="seen", verdict="approve", who=anna, note=None, decision_id=name
+        )
         assert (status.state, [vote.who for vote in status.given]) == (GateState.WAITING, [name])
     journal = (await ledger.show(at.saga)).journal
     assert [line.body["identity"] for line in journal if line.event == "approve"] == [

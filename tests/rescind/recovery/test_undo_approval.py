@@ -143,7 +143,9 @@ async def test_undo_is_terminated_before_its_claim(
     view = await sagas.view(handle)
     if "granted" in state:
         at = EffectAddress(view.id, 0, f"{view.id.partition('/')[2]}/undo", ())
-        answer = await ledger.decide(at, digest=digest, verdict="approve", who="ben", note=None, word="late")
+        answer = await ledger.decide(
+            at, digest=digest, verdict="approve", who="ben", note=None, decision_id="late"
+        )
         assert getattr(answer, "state", None) is GateState.GRANTED
     who = "cleo" if "another" in state else "anna"
     second = await undo(handle, who=who)

@@ -151,7 +151,12 @@ async def _record_decision(runtime: WorkerRuntime, params: RecordDecisionInput) 
         digest = (await ledger.digests.read_digests(address.key))["approval"] or digest
     stored = await ledger.digests.match_approval_digest(address.key, digest)
     answer = await ledger.decide(
-        address, digest=stored, verdict=params.verdict.value, who=author, note=params.note, word=params.word
+        address,
+        digest=stored,
+        verdict=params.verdict.value,
+        who=author,
+        note=params.note,
+        decision_id=params.decision_id,
     )
     if isinstance(answer, LedgerRefusal):
         return _refuse_decision(params, answer, changed)
@@ -213,7 +218,7 @@ async def _identify_approver(runtime: WorkerRuntime, params: RecordDecisionInput
     )
     tools = await _list_undo_tools(runtime, params.undo) if params.undo else {params.tool}
     return await identify_author(
-        runtime, statement, params.proof, who=params.who, tools=tools, use=params.word
+        runtime, statement, params.proof, who=params.who, tools=tools, use=params.decision_id
     )
 
 

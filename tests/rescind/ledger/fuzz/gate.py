@@ -126,7 +126,7 @@ class FuzzedGate:
     async def _says(self, verdict: str, who: str, word: str, digest: str) -> None:
         sent = time.monotonic()
         answer = await self.ledger.decide(
-            self.at, digest=digest, verdict=verdict, who=who, note=word, word=word
+            self.at, digest=digest, verdict=verdict, who=who, note=word, decision_id=word
         )
         if not isinstance(answer, GateAnswer) or word in {each.note for each in self.said}:
             return
