@@ -404,6 +404,7 @@ class FaultInjector:
         except Exception as error:
             if get_failure_type(error) == StepNeedsApproval.__name__:
                 del self.steps[step]  # another activity makes the call, once it is approved
+                self.failures.pop(step, None)
                 raise
             self.failures[step] = f"{name}: {error}"
             if isinstance(params, UndoInput):
