@@ -164,6 +164,8 @@ async def _record_and_raise(
         raise _failures.to_application_error(error, failed.evidence, finished.state, definite=True) from error
     if finished.is_held and failed.evidence.try_again:
         # No further attempt of a held step begins, so a backoff would only delay the workflow.
+        if isinstance(error, _failures.InFlight):
+            raise _failures.planned_wait_error(0, reason) from error_if_serializable(error)
         raise _failures.attempt_in_flight_error(0, reason) from error_if_serializable(error)
     if has_timed_out and not failed.is_definite:
         raise await _build_timeout_error(state, failed, finished.state)
