@@ -30,7 +30,7 @@ from rescind._core.ledger._client import BeginResult
 from rescind._core.ledger._errors import LedgerNotInstalled, LedgerUnavailable
 from rescind._core.ledger._recovery import Claimed, Extent
 from rescind._core.ledger._requests import BeginRequest, FinishRequest
-from rescind._core.ledger._results import EffectAddress, FactRecorded, Finished, Go
+from rescind._core.ledger._results import EffectAddress, Finished, Go
 from rescind._core.ledger._values import resource_scope
 from rescind._core.ledger._views import EffectView
 from rescind._core.protocol._keys import seal_digest
@@ -131,7 +131,7 @@ class CrashingStore(StepStore):
             self._crash_if_requested(CrashPoint.AFTER_CALL)
         return await super().finish(at, attempt, request)
 
-    async def record_fact(self, at: EffectAddress, name: str, value: JsonValue) -> FactRecorded:
+    async def record_fact(self, at: EffectAddress, name: str, value: JsonValue) -> RecordState:
         """Record a fact, unless it says that the compensation returned and a crash is requested first."""
         if name == "undo":
             self._crash_if_requested(CrashPoint.AFTER_UNDO)

@@ -308,21 +308,6 @@ begin
     return jsonb_build_object('state', was.state);
 end $$;
 
--- The same, with the answer of a `FactRecorded`. If it `checks_equal_calls`, the undo that follows a compensation's return
--- usually needs no `list_equal_calls`.
-create or replace function record_facts(
-    saga_id text, effect_key text, fact text, fact_value jsonb, checks_equal_calls boolean
-) returns jsonb language plpgsql as $$
-declare
-    answer jsonb := record_facts(saga_id, effect_key, fact, fact_value);
-begin
-    if not checks_equal_calls then
-        return answer;
-    end if;
-    return answer || jsonb_build_object(
-        'is_only_such_call', not exists (select from equal_calls(known_effect(saga_id, effect_key))));
-end $$;
-
 -- The seconds since the step's first journal entry. Only an undo that its provider has declined asks for them.
 create or replace function step_age(saga_id text, effect_key text) returns jsonb language sql stable as $$
     select jsonb_build_object('seconds', coalesce((

@@ -38,7 +38,6 @@ from rescind._core.ledger._restore_calls import ActivityAttempt, RestoredStep
 from rescind._core.ledger._results import (
     Blocked,
     EffectAddress,
-    FactRecorded,
     Finished,
     Go,
     LedgerRefusal,
@@ -297,7 +296,7 @@ class StepStore:
         write = partial(self._ledger.undo_finish, at, attempt, outcome, restoration, error)
         return await self._report(at.key, (attempt, outcome), write)
 
-    async def record_fact(self, at: EffectAddress, name: str, value: JsonValue) -> FactRecorded:
+    async def record_fact(self, at: EffectAddress, name: str, value: JsonValue) -> RecordState:
         """Record a fact about an effect that is being undone."""
         write = partial(self._ledger.record_fact, at, name, value)
         return await self._report(at.key, (name, repr(value)), write)

@@ -669,12 +669,15 @@ class Compensation:
             raise EffectRemains(message, timedelta(seconds=TIMINGS.min_verify_poll_seconds)) from error
 
     async def _grade(self, facts: UndoFacts) -> Restoration:
-        """Grade the undo. The ledger is searched for another saga's equal call only if that would change the result."""
+        """Grade the undo. The ledger is searched for another saga's equal call only if that would change the result.
+
+        The search cannot be part of an earlier ledger call, because another saga can adopt the effect until it is gone.
+        """
         alone = grade_undo(facts)
         shared = grade_undo(facts.with_twin(has_twin=True))
-        if shared == alone or self._calls.is_only_such_call:
-            return alone
-        return shared if await self._calls.has_twin(self._receipt) else alone
+        if shared != alone and await self._calls.has_twin(self._receipt):
+            return shared
+        return alone
 
     async def _escalate(self, sighting: Sighting, facts: UndoFacts) -> NoReturn:
         """Leave the step to an operator, unless the undo can start over."""

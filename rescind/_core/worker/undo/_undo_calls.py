@@ -53,8 +53,6 @@ class UndoCalls:
         has_found_nothing: The lookup found nothing just before a rollback's call of the compensation.
         facts: The step's stored facts with those that this attempt has added, or None until it is admitted. A failure
             copies some of them to the history.
-        is_only_such_call: No other saga had made an equal call when the compensation returned in this attempt, so none
-            can have lost its effect.
         names_key: See `ToolFacts`.
     """
 
@@ -70,7 +68,6 @@ class UndoCalls:
         self.explicit_value: JsonValue = None
         self.has_compensated = False
         self.has_found_nothing = False
-        self.is_only_such_call = False
         self.facts: dict[str, JsonValue] | None = None
         kind = get_step_kind(tool)
         self.names_key = kind.undo_names_key if kind.keeps_temporal_semantics else None
@@ -154,7 +151,6 @@ class UndoCalls:
             await wait_for_threads(context, extend)
             raise
         self.has_compensated = True
-        self.is_only_such_call = False
         if not isinstance(restoration, Restoration):
             actual = type(restoration).__name__
             raise TypeError(f"{self.tool.name}: the compensation returned {actual}; expected Restoration")
@@ -198,12 +194,7 @@ class UndoCalls:
         """Record a fact of `ledger/_facts.py`. Return False during an outage, after which the store sends it again."""
         self.facts = (self.facts or {}) | {name: value}
         with suppress(LedgerUnavailable):
-            recorded = await self.runtime.steps.record_fact(
-                self.runtime.effect_address(self.params), name, value
-            )
-            # A database step is also shared with a saga that has used its resources since.
-            if name == "undo" and not get_step_kind(self.tool).is_transactional:
-                self.is_only_such_call = recorded.is_only_such_call
+            await self.runtime.steps.record_fact(self.runtime.effect_address(self.params), name, value)
             return True
         return False
 
