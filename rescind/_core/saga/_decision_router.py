@@ -9,7 +9,7 @@ replayed, compares a decision with the request that the code makes now.
 """
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple, Protocol
 
 from pydantic import JsonValue
 from temporalio import workflow
@@ -25,9 +25,6 @@ from rescind._core.approvals._decisions import (
 )
 from rescind._core.approvals._payloads import RequestApprovalInput
 from rescind._core.protocol._report import PendingApproval, Record
-
-if TYPE_CHECKING:
-    from rescind._core.saga._approvals import ApprovalCoordinator
 
 # No `from __future__ import annotations`: Temporal would recompile the handlers' annotations in every run.
 
@@ -67,6 +64,21 @@ class ApprovalRequest:
         return next(each for each in digests if each and each.startswith(prefix or ""))
 
 
+class _Coordinator(Protocol):
+    """What the router needs of a saga. `requests` has the steps that ask for a decision, by name."""
+
+    requests: dict[str, ApprovalRequest]
+
+    @property
+    def has_pending_approvals(self) -> bool: ...
+
+    def is_requesting(self, step: str | None) -> bool: ...
+
+    async def apply_decision(
+        self, request: ApprovalRequest, verdict: Verdict, decision: ApprovalDecision
+    ) -> str: ...
+
+
 class _WaitingStep(NamedTuple):
     """A step that waits for a decision. `pending` has the history's digest, if the history has one."""
 
@@ -79,7 +91,7 @@ class DecisionRouter:
     """Handles a workflow's approval Updates. `coordinators` holds the sagas that need a decision, by key."""
 
     def __init__(self) -> None:
-        self.coordinators: dict[str, ApprovalCoordinator] = {}
+        self.coordinators: dict[str, _Coordinator] = {}
 
     def register(self) -> None:
         """Set the handlers. Adds no history event."""

@@ -1,17 +1,13 @@
-"""The saga pattern itself: a stack of steps, a `finally` around the block, and a loop that undoes them in reverse.
+"""The saga pattern itself: a stack of steps, and a loop that undoes them in reverse.
 
-The `finally` reaches the loop through `SagaBlock.exit` and `unwind_saga`. They first wait for the running steps and
-record the decision in the ledger, and afterwards store the report.
+The `finally` of `run_block` in `_block.py` reaches the loop through `SagaBlock.exit` and `unwind_saga`. They first wait
+for the running steps and record the decision in the ledger, and afterwards store the report.
 
 The repository's README quotes `push_step`, `run_block` and `undo_in_reverse`, and a test compares the quotations.
 """
 
-from __future__ import annotations
-
-from collections.abc import AsyncGenerator, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Sequence
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING
 
 from temporalio import workflow
 from temporalio.common import RetryPolicy
@@ -27,29 +23,11 @@ from rescind._core.saga._concurrency import wait_shielded
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._state import SagaContext
 
-if TYPE_CHECKING:
-    from rescind._core.saga._block import SagaBlock
-
 
 def push_step(context: SagaContext, record: Record) -> None:
     """Push a step before its activity is scheduled, so that it is undone even if its response is lost."""
     context.records.append(record)
     context.announce_step(record)
-
-
-@asynccontextmanager
-async def run_block(block: SagaBlock) -> AsyncGenerator[None]:
-    """Run the body of `async with Saga()`."""
-    error: BaseException | None = None
-    try:
-        await block.enter()
-        yield
-    except BaseException as raised:  # `sys.exception()` would also return one that the caller is handling
-        error = raised
-        raise
-    finally:
-        if not isinstance(error, GeneratorExit):  # garbage-collected outside the workflow event loop
-            await block.exit(error)  # seals after a commit, and calls `undo_in_reverse` after a failure
 
 
 async def undo_in_reverse(context: SagaContext, stack: Sequence[Record], *, whole: bool) -> None:

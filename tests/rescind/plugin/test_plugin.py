@@ -37,7 +37,7 @@ from temporalio.worker import (
 )
 
 from rescind import PluginConfigurationError, RescindPlugin, Saga, SagaState
-from rescind._core.saga._stack import run_block
+from rescind._core.saga._block import run_block
 from rescind.ledger import Ledger
 from tests.rescind.sagas import Sagas, eventually, until, until_called
 from tests.rescind.toy_workflows import WORKFLOWS, MakeThings, Plan
