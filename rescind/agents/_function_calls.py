@@ -47,7 +47,7 @@ def find_checking_saga() -> SagaContext | None:
     """Return the current task's open saga, unless it began before these checks. This may write a marker."""
     saga = saga_of_this_workflow() if workflow.in_workflow() else None
     context = get_saga_context(saga) if saga else None
-    if context is None or context.closed:
+    if context is None or context.progress.is_closed:
         return None
     return context if Patch.CHECK_MODEL_WRITES.is_active_for(context.key) else None
 

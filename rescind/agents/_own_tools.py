@@ -38,13 +38,18 @@ def require_declared_tools(undeclared: Iterable[str], saga: Saga | None = None) 
         undeclared: The names of the application's function tools that cannot be steps.
         saga: The saga of the agent's adapter, if that is known.
     """
-    if saga is None or get_saga_context(saga).closed:
+    if saga is None or get_saga_context(saga).progress.is_closed:
         saga = saga_of_this_workflow()
     if saga is None:
         return
     context = get_saga_context(saga)
     may_have_effects = context.parent is not None or context.count_steps().standing > 0
-    is_accepted = context.allows_undeclared or context.committed or context.closed or may_have_effects
+    is_accepted = (
+        context.allows_undeclared
+        or context.progress.is_committed
+        or context.progress.is_closed
+        or may_have_effects
+    )
     names = [] if is_accepted else sorted({*undeclared} - context.read_only_calls)
     if record_refusal("tools", is_refused=bool(names)):
         raise agent_config_error(
@@ -104,7 +109,7 @@ def begin_own_call(name: str) -> Callable[[], None]:
     is_judged = context is not None and _is_judged_at_end(context, name)
 
     def end() -> None:
-        if context and is_judged and not (call.has_judged_work or context.closed):
+        if context and is_judged and not (call.has_judged_work or context.progress.is_closed):
             context.track_call(name)
 
     return end

@@ -267,7 +267,7 @@ class AgentRun:
         remove_calls(self.deferred)
         error = make_given_up(f"a sub-agent failed after it had made changes: {reason}")
         for context in dict.fromkeys(context for context, step in self.steps if step.stands and step.changed):
-            if not (context.pivots or context.closed) and Patch.STOP_AFTER_SUB_AGENT.is_active():
+            if not (context.pivots or context.progress.is_closed) and Patch.STOP_AFTER_SUB_AGENT.is_active():
                 ensure_agent_state(context).stop(error)
 
     @contextmanager

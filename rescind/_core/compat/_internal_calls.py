@@ -18,7 +18,7 @@ def depends_on_argument_types(name: str, args: Sequence[object], queue: str) -> 
         return False
     # Any other call runs unchanged either way. Histories have no marker for it.
     unkeyed = find_unkeyed_block()
-    is_in_saga = bool(enclosing_blocks.get() or (unkeyed and not unkeyed.has_exited))
+    is_in_saga = bool(enclosing_blocks.get() or (unkeyed and not unkeyed.progress.has_exited))
     declaration = UNDOABLE_ACTIVITIES.get(name) or find_remote_declaration(None, name, queue)
     is_declared = bool(declaration or find_compensated_tools(None, name))
     return is_in_saga or (is_declared and find_registry() is not None)

@@ -84,8 +84,8 @@ class LegacyCompensationCalls:
 
     def _forget_ended_sagas(self) -> None:
         """Forget the keyed sagas that have ended, except for the last ones that were undone."""
-        ended = [block for block in self._claims if block.has_ended and block.context.key]
-        kept = [block for block in ended if not block.is_sealed][-_MAX_ENDED_SAGAS:]
+        ended = [block for block in self._claims if block.progress.has_ended and block.context.key]
+        kept = [block for block in ended if not block.progress.is_sealed][-_MAX_ENDED_SAGAS:]
         self._claims = {
             block: claims for block, claims in self._claims.items() if block in kept or block not in ended
         }
@@ -99,13 +99,13 @@ class LegacyCompensationCalls:
         saga = get_current_saga()
         current = saga._block if saga else None  # pyright: ignore[reportPrivateUsage]  # noqa: SLF001  (not part of the public class)
         self.track(find_unkeyed_block(), current)
-        if declaration and current and not current.is_ending:
+        if declaration and current and not current.progress.is_ending:
             # It is a step of its own even if it is also a compensation, such as a credit after a debit.
             return None
         if tools and (task := self._match(call, tools, current)):
             return task
         for block, claims in self._claims.items():
-            if declaration and block.is_ending:  # a later compensation is meant for this call
+            if declaration and block.progress.is_ending:  # a later compensation is meant for this call
                 claims.tools.add(declaration.tool.name)
         return None
 
@@ -146,18 +146,18 @@ class LegacyCompensationCalls:
 
 def _is_cleaning_up_after(block: SagaBlock) -> bool:
     """Return whether the caller has left the block. After a keyed saga, only `except` and `finally` count."""
-    if block.is_sealed:
+    if block.progress.is_sealed:
         return not block.context.key
     is_in_scope = not block.context.key or sys.exception() is not None
-    return block.context.closed and block.handler is current_handler.get() and is_in_scope
+    return block.progress.is_closed and block.handler is current_handler.get() and is_in_scope
 
 
 def _find_record(
     block: SagaBlock, claims: _Claims, call: CompensationCall, tools: Mapping[str, Declaration]
 ) -> Record | None:
     """Return the saga's newest unclaimed step in this run whose undo the call matches, or None."""
-    states = (RecordState.APPLIED,) if block.is_sealed else COMPENSATED_STATES
-    is_unwinding = block.context.closed and not block.is_sealed
+    states = (RecordState.APPLIED,) if block.progress.is_sealed else COMPENSATED_STATES
+    is_unwinding = block.progress.is_closed and not block.progress.is_sealed
     for record in reversed(block.context.records):
         if record.tool in tools and record.state in states and record.step not in claims.steps:
             queue = (record.reversal.queue if record.reversal else None) or workflow.info().task_queue
@@ -181,7 +181,7 @@ async def _undo_step_in_ledger(block: SagaBlock, claims: _Claims, call: Outbound
 async def _claim_step_in_ledger(block: SagaBlock, claims: _Claims, call: OutboundCall) -> Record | None:
     """Find the call's step among those of earlier runs and child sagas, whose arguments only the ledger has."""
     context = block.context
-    await wait_shielded(lambda: block.has_ended or not context.closed)
+    await wait_shielded(lambda: block.progress.has_ended or not context.progress.is_closed)
     async with context.undo_lock:
         params = FindCompensatedStepInput(
             saga=context.saga,
@@ -197,7 +197,7 @@ async def _claim_step_in_ledger(block: SagaBlock, claims: _Claims, call: Outboun
             return None
         record = make_record_from_effect(found.standing[0], OTHER_RUN_ORIGIN)
         claims.steps.add(record.step)
-        if record.state is RecordState.APPLIED and not context.closed:
+        if record.state is RecordState.APPLIED and not context.progress.is_closed:
             move_to_records(context, record)
         return record
 
@@ -205,7 +205,7 @@ async def _claim_step_in_ledger(block: SagaBlock, claims: _Claims, call: Outboun
 async def _undo_once(block: SagaBlock, claims: _Claims, record: Record, call: OutboundCall) -> Any:
     """Run the call as the undo of a step that it has claimed, and return the result that its caller expects."""
     try:
-        if block.is_sealed and block.context.closed:
+        if block.progress.is_sealed and block.progress.is_closed:
             return await _send_and_record(block.context, record, call)
         value = await run_shielded(_undo_unless_undone(block, record, call))
     except ActivityError:
@@ -238,10 +238,10 @@ async def _undo_unless_undone(block: SagaBlock, record: Record, call: OutboundCa
     """Undo an applied step of an open saga. Otherwise wait for any rollback, and raise unless the step is undone."""
     context = block.context
     async with context.undo_lock:
-        if record.state is RecordState.APPLIED and not context.closed:
+        if record.state is RecordState.APPLIED and not context.progress.is_closed:
             return (await run_as_compensation(context, record, call)).value
-    await wait_shielded(lambda: block.has_ended or not context.closed)
-    is_saga_undone = block.has_ended and not (block.is_incomplete or block.is_sealed)
+    await wait_shielded(lambda: block.progress.has_ended or not context.progress.is_closed)
+    is_saga_undone = block.progress.has_ended and not (block.is_incomplete or block.progress.is_sealed)
     if record.state in CLEARED_STATES or is_saga_undone:
         workflow.logger.info(f"{call.name} was not run again: the saga has already undone {record.step}")
         return None

@@ -52,16 +52,16 @@ async def compensate_if_open(
     context: SagaContext, record: Record, call: OutboundCall
 ) -> ExplicitUndoResult | None:
     """Run the call as the step's undo, or return None if a rollback has undone the step or is going to."""
-    if context.closed:
+    if context.progress.is_closed:
         return None
     async with context.undo_lock:
         # Only the workflow's own call can have failed without stopping the saga.
         is_retry = (
             call.keeps_options
             and record.state in (RecordState.UNDOING, RecordState.STUCK)
-            and not context.stop_reason
+            and not context.progress.stop_reason
         )
-        if context.closed or not (is_retry or record.state is RecordState.APPLIED):
+        if context.progress.is_closed or not (is_retry or record.state is RecordState.APPLIED):
             return None
         if call.keeps_options and call.is_cancelled:
             raise asyncio.CancelledError
@@ -104,7 +104,9 @@ async def run_as_compensation(context: SagaContext, record: Record, call: Outbou
             )
         else:
             handle = _start_with_call_options(name, params, activity_id, summary, own, undo=spec)
-            await workflow.wait_condition(lambda: handle.done() or call.is_cancelled or context.closed)
+            await workflow.wait_condition(
+                lambda: handle.done() or call.is_cancelled or context.progress.is_closed
+            )
             handle.cancel()  # ends the retries, but the worker lets a running attempt finish
             result = await handle
     except ActivityError as error:

@@ -116,7 +116,7 @@ class CompensationCalls:
             return None
         saga = get_current_saga()
         declaration = call.find_declaration()
-        if saga and declaration and not get_saga_context(saga).closed:
+        if saga and declaration and not get_saga_context(saga).progress.is_closed:
             return self._start_as_step(get_saga_context(saga), call, declaration, tools)
         if not _is_patched(call):
             return None
@@ -290,11 +290,11 @@ class CompensationCalls:
         if block is None or is_undone:
             return _skip_or_fail(record, call, match)
         context = block.context
-        if block.is_sealed and context.closed:
+        if block.progress.is_sealed and context.progress.is_closed:
             return None
         if match.has_further_arguments:
             # If an undo has failed and the saga goes on, that undo was the workflow's own call, and not a rollback.
-            has_saga_stopped = context.closed or context.stop_reason
+            has_saga_stopped = context.progress.is_closed or context.progress.stop_reason
             if record.state not in CLEARED_STATES and not has_saga_stopped:
                 return None
             return _skip_or_fail(record, call, match)
@@ -303,7 +303,7 @@ class CompensationCalls:
             if known.step == match.step:
                 return None if known.running else self._undo(block, known, call)
         # The step has no record here, because an earlier run or a child saga made it.
-        if record.state is RecordState.APPLIED and not context.closed:
+        if record.state is RecordState.APPLIED and not context.progress.is_closed:
             move_to_records(context, record)
         return self._undo(block, record, call)
 
@@ -321,10 +321,16 @@ class CompensationCalls:
             result = await await_shielded(asyncio.ensure_future(undo), note_cancellation)
             if result is None:
                 # The call has not undone the step. If the saga is ending, its outcome decides about the call.
-                await wait_shielded(lambda: block.has_ended or not context.closed)
-                if block.is_sealed and context.closed and record.state is RecordState.APPLIED:
+                await wait_shielded(lambda: block.progress.has_ended or not context.progress.is_closed)
+                if (
+                    block.progress.is_sealed
+                    and context.progress.is_closed
+                    and record.state is RecordState.APPLIED
+                ):
                     return await self._send_after_seal(context, record, call)
-                is_rolled_back = block.has_ended and not (block.is_incomplete or block.is_sealed)
+                is_rolled_back = block.progress.has_ended and not (
+                    block.is_incomplete or block.progress.is_sealed
+                )
                 if not is_rolled_back:
                     await _skip_or_fail(record, call)
         except ActivityError, ApplicationError, asyncio.CancelledError:
@@ -422,10 +428,14 @@ def _list_sagas_to_await(found: activities.MatchCompensationResult, match: Match
 
 def _is_undoing(block: SagaBlock) -> bool:
     """Return whether a rollback of the saga or of some steps, or the seal, has begun and not ended."""
-    if block.has_ended:
+    if block.progress.has_ended:
         return False
     context = block.context
-    return context.closed or context.undo_lock.locked() or not all(task.done() for task in context.rollbacks)
+    return (
+        context.progress.is_closed
+        or context.undo_lock.locked()
+        or not all(task.done() for task in context.rollbacks)
+    )
 
 
 def _is_exempt_from_undoable_only(call: OutboundCall, match: MatchedStep | None) -> bool:
@@ -435,7 +445,7 @@ def _is_exempt_from_undoable_only(call: OutboundCall, match: MatchedStep | None)
     if match.has_further_arguments:
         return True
     blocks = enclosing_blocks.get()
-    return bool(blocks) and blocks[-1].is_commit_held
+    return bool(blocks) and blocks[-1].progress.is_commit_held
 
 
 def _is_patched(call: OutboundCall) -> bool:
@@ -482,7 +492,7 @@ def _find_reversed_step(
     matches = [record for record in outstanding if _matches_record(call, tools, record)]
     if len(matches) != 1 or matches[0] is not outstanding[0]:
         return None
-    if context.committed or context.stop_reason:
+    if context.progress.is_committed or context.progress.stop_reason:
         return None
     record = matches[0]
     if record not in context.records[context.last_mark :]:
@@ -519,7 +529,7 @@ async def _record_cancelled_out(
         # While the call ran, another task may have started a step, set a mark or ended the saga.
         if len(new_records) != 1 or context.last_mark >= position:
             return
-        if context.closed or context.committed:
+        if context.progress.is_closed or context.progress.is_committed:
             return
         opposite = new_records[0]
         pair = (record, opposite)

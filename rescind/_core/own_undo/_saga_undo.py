@@ -70,11 +70,11 @@ async def _undo(block: SagaBlock, step: str, lock: asyncio.Lock) -> None:
     """Undo the step in its open saga. If that saga is ending, wait for its end and undo whatever remains."""
     context = block.context
     block.hold_commit()
-    is_open = context.task is not None and not context.closed
+    is_open = context.progress.task is not None and not context.progress.is_closed
     if is_open and await run_before_commit(context, _undo_in_open_saga(context, step)):
         return
-    if context.task is not None or block.is_ending:
-        await workflow.wait_condition(lambda: block.has_ended)
+    if context.progress.task is not None or block.progress.is_ending:
+        await workflow.wait_condition(lambda: block.progress.has_ended)
     async with lock:
         await _undo_in_ended_saga(context, step)
 
@@ -103,9 +103,9 @@ async def _undo_in_open_saga(context: SagaContext, step: str) -> bool:
     await roll_back_records(context, [record for record in records if record.state not in CLEARED_STATES])
     if all(record.state in CLEARED_STATES for record in records):
         return True
-    if context.closed:
+    if context.progress.is_closed:
         return False
-    raise SagaRefused(f"{step} was not undone: {context.stop_reason}")
+    raise SagaRefused(f"{step} was not undone: {context.progress.stop_reason}")
 
 
 async def _load_records(context: SagaContext, step: str) -> list[Record]:
@@ -122,7 +122,7 @@ async def _load_records(context: SagaContext, step: str) -> list[Record]:
         for effect in found.outstanding
     ]
     for record in records:
-        if record.step not in known and not context.closed:
+        if record.step not in known and not context.progress.is_closed:
             move_to_records(context, record)
     return records
 

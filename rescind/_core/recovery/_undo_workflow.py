@@ -213,7 +213,7 @@ class UndoSagaWorkflow:
         context.unlisted_counts = claim.unlisted_counts
         context.unlisted_grades = set(claim.grades)
         context.untracked_calls = claim.beside
-        context.interruption = claim.interruption
+        context.progress.set_interruption(claim.interruption)
         context.has_state_attribute = claim.shown
         return context
 
@@ -221,7 +221,7 @@ class UndoSagaWorkflow:
         """Undo the claim's steps. Return the final report, or the next run's input if more steps remain."""
         context = self._build_context(params, claim)
         self._context = context
-        context.show_unwinding()
+        context.begin_unwind()
         to_undo = [record for record in context.newest_first() if record.step in claim.steps_to_undo]
         applied = (record for record in to_undo if record.state is RecordState.APPLIED)
         named = {*params.let_stand, *claim.let_stand}

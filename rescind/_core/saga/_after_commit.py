@@ -31,11 +31,11 @@ def watch_what_follows(block: SagaBlock, *, should_warn: bool) -> None:
     the rest of the workflow.
     """
     registry = ensure_registry()
-    was_in_block = not block.has_exited
+    was_in_block = not block.progress.has_exited
 
     def is_continuing() -> bool:
         if was_in_block:
-            return not block.is_ending
+            return not block.progress.is_ending
         return not registry.has_run_ended
 
     async def act_when_idle() -> None:
@@ -50,8 +50,7 @@ def watch_what_follows(block: SagaBlock, *, should_warn: bool) -> None:
         if is_continuing():
             asyncio.ensure_future(act_when_idle())  # noqa: RUF006  (the SDK keeps a workflow's tasks)
 
-    # `find_dropped_steps` needs the handle, so that it does not take this callback for a task that could start a step.
-    block.context.commit_callback = asyncio.get_running_loop().call_soon(start)
+    block.context.starting_steps.note_commit_callback(asyncio.get_running_loop().call_soon(start))
 
 
 def mark_pause_after_commit(failure: Failure, report_handler: object) -> None:
@@ -77,10 +76,9 @@ def mark_pause_after_commit(failure: Failure, report_handler: object) -> None:
 
 def _has_final_commit(block: SagaBlock) -> bool:
     """Return whether a root saga has a final commit. An unwind means that the ledger has rejected it."""
-    context = block.context
-    if context.parent is not None or context.is_unwinding:
+    if block.context.parent is not None or block.progress.is_unwinding:
         return False
-    return context.committed and context.final
+    return block.progress.is_commit_final
 
 
 def _warn_about_plain_commit() -> None:

@@ -55,7 +55,9 @@ def is_callers_step(match: MatchedStep) -> bool:
     registry = find_registry()
     block = find_block(match.saga)
     if block:
-        is_related = not block.has_ended or block.is_sealed or block.handler is current_handler.get()
+        is_related = (
+            not block.progress.has_ended or block.progress.is_sealed or block.handler is current_handler.get()
+        )
         steps = block.context.list_ended_steps()
     elif registry and match.saga in registry.undone:
         handler, steps = registry.undone[match.saga]
@@ -90,7 +92,7 @@ def is_in_scope(match: MatchedStep, *, is_cleanup: bool) -> bool:
     block = find_block(match.saga)
     callers_blocks = (find_default_block(), *enclosing_blocks.get())
     is_callers_saga = any(each and each.context.saga == match.saga for each in callers_blocks)
-    is_block_open = block is not None and not block.has_exited
+    is_block_open = block is not None and not block.progress.has_exited
     return is_callers_saga or is_cleanup or is_block_open
 
 
@@ -106,7 +108,7 @@ def is_undone_by_another_task(match: MatchedStep) -> bool:
     block = find_block(match.saga)
     if registry is None or match.saga not in registry.held:
         return False
-    has_saga_ended = block is None or block.has_ended
+    has_saga_ended = block is None or block.progress.has_ended
     return has_saga_ended and _was_undo_requested(match)
 
 
@@ -121,7 +123,7 @@ def _was_rolled_back_with_default_saga(match: MatchedStep) -> bool:
     block = find_default_block()
     if block is None or block.context.saga != match.saga:
         return False
-    if not block.has_ended or block.is_sealed:
+    if not block.progress.has_ended or block.progress.is_sealed:
         return False
     return _is_among(match, block.context.list_ended_steps())
 

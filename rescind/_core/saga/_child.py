@@ -258,7 +258,7 @@ async def _record_child_failure(context: SagaContext, record: Record, error: Chi
     """Set the step's state from the child's failure. A child undoes its own steps unless it was terminated."""
     raise_if_taken_over(error)
     if isinstance(error.cause, TerminatedError | exceptions.TimeoutError):
-        context.interruption = "the workflow of a child saga was terminated or timed out"
+        context.progress.set_interruption("the workflow of a child saga was terminated or timed out")
     report = _read_report(error.cause)
     failure_type = get_failure_type(error.cause) if error.cause else None
     nothing_left = failure_type == "SagaUndone" or is_cancelled_exception(error)

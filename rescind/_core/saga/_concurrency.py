@@ -17,6 +17,7 @@ from temporalio import workflow
 from rescind._core.contract._errors import SagaRefused
 from rescind._core.protocol._payloads import MAX_PAYLOAD_BYTES
 from rescind._core.saga._patches import Patch
+from rescind._core.saga._phase import SagaProgress
 
 is_cancellation_handled = contextvars.ContextVar("rescind_cancellation_handled", default=False)
 """True in a keyed saga that cleans up after the workflow's cancellation."""
@@ -149,31 +150,34 @@ class StartingSteps:
     the commit and is rejected, but no code sees that error. `get_dropped` reports the step, so that the seal fails.
 
     Attributes:
-        has_block_exited: Whether the code has left the saga block. It is set when `SagaBlock.exit` begins, whereas
-            `SagaBlock.has_exited` is set only after the seal or unwind.
-        has_continued: Whether the saga has been passed to the next run.
+        commit_callback: The scheduled check whether the block continues after its commit. It starts no step.
     """
 
-    def __init__(self) -> None:
-        self.has_block_exited = False
-        self.has_continued = False
+    def __init__(self, progress: SagaProgress) -> None:
+        self._progress = progress
+        self.commit_callback: asyncio.Handle | None = None
         self._starting: list[str] = []
         # The label of each overtaken step, and the task that got its error, or None if the block had exited by then.
         self._rejected: list[tuple[str, asyncio.Task[Any] | None]] = []
 
     @contextmanager
-    def track(self, label: str, is_committed: Callable[[], bool]) -> Generator[None]:
+    def track(self, label: str) -> Generator[None]:
         """Count a step as starting for the duration of the block, and remember it if it was overtaken."""
         self._starting.append(label)
         try:
             yield
         except SagaRefused as error:
-            if is_committed() or self.has_continued:
+            if self._progress.is_committed or self._progress.has_continued:
                 workflow.logger.error(error.message)
-                self._rejected.append((label, None if self.has_block_exited else asyncio.current_task()))
+                receiver = None if self._progress.has_left_block else asyncio.current_task()
+                self._rejected.append((label, receiver))
             raise
         finally:
             self._starting.remove(label)
+
+    def note_commit_callback(self, callback: asyncio.Handle) -> None:
+        """Remember this callback, so that `find_dropped_steps` does not take it for a task that could start a step."""
+        self.commit_callback = callback
 
     @property
     def has_any(self) -> bool:

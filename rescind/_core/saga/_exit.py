@@ -192,12 +192,12 @@ async def seal_saga(context: SagaContext, *, is_commit_held: bool = False) -> Ba
         context.set_headline(f"{SagaStatus.DONE.describe(context.list_grades())}, as a child saga")
         return None
     mode = _SealMode.FINAL if is_commit_held else _choose_seal_mode(context)
-    context.has_recorded_seal = mode is not _SealMode.LOCAL  # read by `_run_seal` and `_block.py`
+    context.progress.choose_seal(is_recorded=mode is not _SealMode.LOCAL)
     if mode is _SealMode.LOCAL:
         await context.local_activities.end_task_if_required()
     if mode is _SealMode.PROVISIONAL:
         return await _seal_provisionally(context)
-    return await _seal_claimed_steps(context, final=context.final)
+    return await _seal_claimed_steps(context, final=context.progress.is_commit_final)
 
 
 def _choose_seal_mode(context: SagaContext) -> _SealMode:
@@ -206,7 +206,7 @@ def _choose_seal_mode(context: SagaContext) -> _SealMode:
         return _SealMode.LOCAL
     # A cancellation that was sent during quick steps arrives only with the seal's result, and must still undo the
     # saga. So a final commit after quick steps is sealed provisionally first, except past a pivot.
-    if context.final and (context.declared_pivot or not context.local_activities.was_used):
+    if context.progress.is_commit_final and (context.declared_pivot or not context.local_activities.was_used):
         return _SealMode.FINAL
     return _SealMode.PROVISIONAL
 
@@ -223,9 +223,9 @@ async def _seal_provisionally(context: SagaContext) -> BaseException | None:
         return error
     if not was_cancelled and workflow.cancellation_reason() is not None:
         return asyncio.CancelledError(workflow.cancellation_reason())
-    if context.abort_cause:
-        return context.abort_cause
-    if not context.final:
+    if context.progress.abort_cause:
+        return context.progress.abort_cause
+    if not context.progress.is_commit_final:
         return None
     return await _run_seal(context, "commit", final=True)
 
@@ -264,7 +264,9 @@ def must_record_before_seal(context: SagaContext) -> bool:
     """
     if context.key:
         return True
-    is_needed = context.final or context.local_activities.was_used or context.can_receive_events()
+    is_needed = (
+        context.progress.is_commit_final or context.local_activities.was_used or context.can_receive_events()
+    )
     # On a worker without a workflow cache, the SDK could drop the local activity.
     is_needed |= WORKFLOW_CACHE_EXTERN_FUNCTION not in workflow.extern_functions()
     # On replay only the marker counts, so that adding or removing a handler stays a compatible change.
@@ -276,7 +278,6 @@ async def _run_seal(context: SagaContext, activity_id: str, *, final: bool) -> E
     await context.wait_for_undo_tasks()
     keys = context.get_applied_keys()
     context.set_headline("done")
-    context.keeps_locks = not context.starting_steps.has_block_exited
     info = workflow.info()
     was_reset = info.run_id != info.original_execution_run_id
     params = SealInput(
@@ -286,15 +287,15 @@ async def _run_seal(context: SagaContext, activity_id: str, *, final: bool) -> E
         table=append_grades(context.render_table("done"), context.list_grades()),
         final=final,
         untracked_calls=tuple(context.untracked_calls),
-        keeps_locks=context.keeps_locks,
-        is_provisional=context.final and not final,
+        keeps_locks=not context.progress.has_left_block,
+        is_provisional=context.progress.is_commit_final and not final,
         reference=context.reference,
         original_run_id=info.original_execution_run_id if was_reset else None,
         shared_notices=context.passed_calls.take_notices(context.saga, context.reference),
     )
-    context.closed = True
+    context.progress.begin_seal(keeps_locks=params.keeps_locks)
     summary = f"done: {len(keys)} steps applied"
-    local = not context.has_recorded_seal  # set by `seal_saga`
+    local = not context.progress.has_recorded_seal
     try:
         # Histories record every local seal as "seal", even a second one, and replay compares that ID.
         await start_internal_activity(
@@ -336,7 +337,7 @@ async def find_dropped_steps(context: SagaContext) -> list[str]:
     """
     is_possible = (
         workflow.unsafe.is_replaying()
-        or has_runnable_tasks(context.commit_callback)
+        or has_runnable_tasks(context.starting_steps.commit_callback)
         or context.starting_steps.get_dropped()
     )
     # A saga with a key always waits, and needs no marker.

@@ -67,9 +67,9 @@ class KeptCommitAlert:
             "the saga can't be rolled back after its final commit; nothing was changed. Use `saga.undo` for single "
             "steps, or `rescind undo` for the whole saga. To allow a rollback, commit at the end of the block"
         )
-        if not self._context.starting_steps.has_block_exited:
+        if not self._context.progress.has_left_block:
             self._rejection = error
-            is_own = asyncio.current_task() is self._context.task
+            is_own = asyncio.current_task() is self._context.progress.task
             self._start(_ROLLBACK_EVENT, is_needed=is_own or not self.is_declared_final)
         return error
 

@@ -145,7 +145,7 @@ def _is_cancelled(context: SagaContext) -> bool:
     """Detect a cancellation that the SDK dropped because the activity ended at the same time."""
     task = asyncio.current_task()
     is_requested = is_workflow_cancelled() or bool(task and task.cancelling())
-    return is_requested or context.closed or is_savepoint_rolled_back(context.saga)
+    return is_requested or context.progress.is_closed or is_savepoint_rolled_back(context.saga)
 
 
 def _start_wait(

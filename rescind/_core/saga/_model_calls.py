@@ -223,7 +223,7 @@ class ModelCall:
             kind = "function"
         elif kind is None:  # neither an adapter nor the stack shows a tool
             return None
-        elif kind == "function" and task is context.task:
+        elif kind == "function" and task is context.progress.task:
             return None  # a tool function that opens a saga of its own is that saga's workflow code
         else:
             # The stack decides. If a function runs another framework's agent, that agent's tools do not see each
@@ -457,7 +457,7 @@ def is_in_tool_function(context: SagaContext) -> bool:
     function = ToolFunction.source.get()()
     if function and function.context is context:
         return function.ended_at is None
-    return task is not context.task and _find_tool_kind(task) is not None
+    return task is not context.progress.task and _find_tool_kind(task) is not None
 
 
 def _find_tool_kind(task: asyncio.Task[Any] | None) -> tuple[str | None, str] | None:

@@ -50,6 +50,6 @@ def _list_callers_sagas() -> list[SagaContext]:
     if written:
         return written
     default = find_default_block()
-    if default and not default.has_ended:
+    if default and not default.progress.has_ended:
         return [default.context]
     return unfinished if len(unfinished) == 1 else []

@@ -108,7 +108,7 @@ class Savepoint(AbstractAsyncContextManager["Savepoint"]):
         else:
             # The block has succeeded, or the error concerns the whole saga, as the workflow's cancellation does.
             scope.exited = True
-            if isinstance(cause, BaseException) and asyncio.current_task() is self._context.task:
+            if isinstance(cause, BaseException) and asyncio.current_task() is self._context.progress.task:
                 asyncio.get_running_loop().call_soon(self._roll_back_if_cancellation_caught, scope, cause)
 
     def _roll_back_if_cancellation_caught(self, scope: SavepointScope, cause: BaseException) -> None:
@@ -117,7 +117,7 @@ class Savepoint(AbstractAsyncContextManager["Savepoint"]):
         This runs at the task's next `await`. If the cancellation has left the saga block by then, the whole saga is
         being undone instead.
         """
-        if not self._context.closed and _exit.should_undo_if_caught(cause):
+        if not self._context.progress.is_closed and _exit.should_undo_if_caught(cause):
             self._context.rollbacks.append(asyncio.ensure_future(self._roll_back_quietly(scope, cause)))
 
     async def _roll_back_quietly(self, scope: SavepointScope, cause: BaseException) -> None:
@@ -190,10 +190,14 @@ async def undo_abandoned_steps(context: SagaContext, *, patch: Patch) -> None:
     of this function.
     """
     await wait_for_rollbacks(context)
-    if context.committed or is_workflow_cancelled():
+    if context.progress.is_committed or is_workflow_cancelled():
         return
     cancelled: list[Record] = []
-    if not context.closed and context.may_have_cancelled_steps() and Patch.UNDO_CANCELLED_STEPS.is_active():
+    if (
+        not context.progress.is_closed
+        and context.may_have_cancelled_steps()
+        and Patch.UNDO_CANCELLED_STEPS.is_active()
+    ):
         await _wait_for_cancellations(context)
         cancelled = context.list_cancelled_steps()
     by_step = {record.step: record for record in (*context.get_abandoned_steps(), *cancelled)}
@@ -204,7 +208,7 @@ async def undo_abandoned_steps(context: SagaContext, *, patch: Patch) -> None:
     cause = StepFailed(message, step=abandoned[0].step, absent=False)
     if unresolved := await run_shielded(_roll_back_steps(context, abandoned, cause)):
         steps = "; ".join(f"{record.step} {_format_unresolved_state(record)}" for record in unresolved)
-        context.stop_reason = (
+        context.progress.reject_further_steps(
             f"a failed or cancelled step took effect and could not be undone: {steps}. An operator must resolve it"
             + ("" if context.standing_pivot else "; the other steps are undone when the saga block exits")
         )
@@ -225,7 +229,7 @@ def _is_cancelling(context: SagaContext, own: SavepointScope | None) -> bool:
 
     `own` is the savepoint scope of the task that waits.
     """
-    if context.closed:
+    if context.progress.is_closed:
         return False
     is_undoing = context.undo_lock.locked() or not all(task.done() for task in context.rollbacks)
     if is_undoing or context.unrecorded_calls or context.has_running_cancelled_step():
@@ -258,7 +262,7 @@ async def _roll_back_steps(
         unless: Checked once the lock is held. True skips the rollback, because an outer savepoint's covers it.
     """
     async with context.undo_lock:
-        if context.closed or context.stop_reason or unless():
+        if context.progress.is_closed or context.progress.stop_reason or unless():
             return []
         await _unwind.cancel_steps_and_wait(context, records)
         context.local_activities.require_regular_activity()
@@ -282,7 +286,7 @@ async def _roll_back_steps(
 def _stop_saga(context: SagaContext, unresolved: list[Record]) -> RollbackIncomplete:
     """Reject further steps and the commit, and return the error to raise."""
     failure = RollbackIncomplete({record.step: _format_unresolved_state(record) for record in unresolved})
-    context.stop_reason = failure.message
+    context.progress.reject_further_steps(failure.message)
     return failure
 
 

@@ -274,7 +274,9 @@ async def test_step_is_not_called_after_its_wait(
     step, context = await start_step(run, is_pre_approved=is_asked_by_worker)
     if is_asked_by_worker:
         await run.end("mail#1", needs_approval())
-    run.cancellation, context.closed = cancellation, is_closed
+    run.cancellation = cancellation
+    if is_closed:
+        context.progress.prepare_unwind()
     await run.end("mail#1/ask", status(state))
     with pytest.raises(raised):
         step.result()

@@ -135,7 +135,7 @@ async def test_step_without_approval_fails_as_absent(run, outcome, why, denied):
 async def test_takeover_or_cancellation_of_the_request_is_no_step_failure(run, begin, failure, raised):
     context, approvals, record = open_saga()
     wait = await begin(run, approvals, record)
-    context.closed = True
+    context.progress.prepare_unwind()
     await run.end("mail#1/ask", failure)
     with pytest.raises(raised):
         wait.result()

@@ -16,6 +16,7 @@ from rescind._core.protocol._payloads import OutstandingEffect, UndoOrder, build
 from rescind._core.saga import _exit, _preconditions, _unwind
 from rescind._core.saga._block import SagaBlock, is_retryable
 from rescind._core.saga._concurrency import limit_concurrent_steps
+from rescind._core.saga._phase import SagaProgress
 from rescind._core.saga._registry import ensure_registry, owns_saga
 from rescind._core.saga._scheduling import make_activity_error
 from rescind._core.saga._state import SagaContext
@@ -38,7 +39,8 @@ def make_context(*records: Record, earlier: SagaCheckpoint | None = None, **attr
     context = SagaContext(earlier=earlier)
     context.records += records
     context._numbers.update(record.step.partition("#")[0] for record in records)
-    vars(context).update({"task": asyncio.current_task()} | attributes)
+    context.progress.enter_block()
+    vars(context).update(attributes)
     return context
 
 
@@ -94,6 +96,12 @@ def with_abandoned_step(state: str) -> SagaContext:
     return context
 
 
+def with_progress(advance: Callable[[SagaProgress], None]) -> SagaContext:
+    context = make_context()
+    advance(context.progress)
+    return context
+
+
 ALL = {"step", "commit", "continue"}
 BLOCKERS: dict[str, tuple[Callable[[], SagaContext], set[str]]] = {
     **{
@@ -109,10 +117,16 @@ BLOCKERS: dict[str, tuple[Callable[[], SagaContext], set[str]]] = {
     "abandoned step": (lambda: with_abandoned_step("applied"), {"continue"}),
     "abandoned step without an effect": (lambda: with_abandoned_step("absent"), set()),
     "open savepoint": (lambda: make_context(open_savepoints=[object()]), {"commit", "continue"}),
-    "committed": (lambda: make_context(committed=True), {"step", "continue"}),
-    "rolled back": (lambda: make_context(closed=True), ALL),
-    "stopped": (lambda: make_context(stop_reason="a rollback failed"), ALL),
-    "never entered": (lambda: make_context(task=None), {"commit"}),
+    "committed": (
+        lambda: with_progress(lambda progress: progress.commit(is_final=False)),
+        {"step", "continue"},
+    ),
+    "rolled back": (lambda: with_progress(SagaProgress.prepare_unwind), ALL),
+    "stopped": (
+        lambda: with_progress(lambda progress: progress.reject_further_steps("a rollback failed")),
+        ALL,
+    ),
+    "never entered": (SagaContext, {"commit"}),
 }
 
 
