@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 
-from rescind._core.saga._state import SavepointScope
+from rescind._core.saga._rollback_state import SavepointScope
 
 
 @dataclass(eq=False)

@@ -124,7 +124,7 @@ async def _admit(context: SagaContext, model_call: ModelCall, call: _AdmittedCal
         if not _have_shown_writes(equal):
             await workflow.wait_condition(partial(_have_shown_writes, equal))
         steps = (
-            context.model_writes.find_equal_step(context.records, tool, fill_defaults(tool, request))
+            context.model_writes.find_equal_step(context.steps.records, tool, fill_defaults(tool, request))
             for each in equal
             for tool, request in each.writes
         )

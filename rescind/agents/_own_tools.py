@@ -43,14 +43,14 @@ def require_declared_tools(undeclared: Iterable[str], saga: Saga | None = None) 
     if saga is None:
         return
     context = get_saga_context(saga)
-    may_have_effects = context.parent is not None or context.count_steps().standing > 0
+    may_have_effects = context.parent is not None or context.steps.count().standing > 0
     is_accepted = (
-        context.allows_undeclared
+        context.options.allows_undeclared
         or context.progress.is_committed
         or context.progress.is_closed
         or may_have_effects
     )
-    names = [] if is_accepted else sorted({*undeclared} - context.read_only_calls)
+    names = [] if is_accepted else sorted({*undeclared} - context.options.read_only_calls)
     if record_refusal("tools", is_refused=bool(names)):
         raise agent_config_error(
             f"the agent has tools that a rollback would not undo: {', '.join(names)}",
@@ -145,7 +145,7 @@ def _find_tracking_saga(name: str) -> SagaContext | None:
 
 
 def _is_judged_at_end(context: SagaContext, name: str) -> bool:
-    if context.undoable_only or name in context.read_only_calls:
+    if context.options.undoable_only or name in context.options.read_only_calls:
         return False
     return Patch.CHECK_MODEL_WRITES.is_active_for(context.key)
 

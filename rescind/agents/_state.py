@@ -22,15 +22,10 @@ from rescind._core.protocol._states import RecordState
 from rescind._core.saga._model_calls import ModelResponse, ToolFunction, is_in_tool_function
 from rescind._core.saga._model_success import note_model_write
 from rescind._core.saga._patches import Patch
+from rescind._core.saga._rollback_state import SavepointScope, get_savepoint_scope
 from rescind._core.saga._saga import get_saga_context, saga_of_this_workflow
 from rescind._core.saga._savepoint import Mark
-from rescind._core.saga._state import (
-    SagaContext,
-    SagaExtension,
-    SavepointScope,
-    get_savepoint_scope,
-    step_listener,
-)
+from rescind._core.saga._state import SagaContext, SagaExtension, step_listener
 from rescind.agents._deferred import DeferredCall, DeferredQueue, remove_calls
 from rescind.agents._errors import make_given_up
 
@@ -212,9 +207,11 @@ def list_tool_names(tools: Collection[str | AnyTool]) -> list[str]:
 def ensure_agent_state(context: SagaContext) -> AgentState:
     """Return the state of a saga's agents. The saga owns it, so it is released with the saga."""
     context.reject_pivot_for("an agent")
-    if not isinstance(context.extension, AgentState):
-        context.extension = AgentState(context.saga)
-    return context.extension
+    if isinstance(context.extension, AgentState):
+        return context.extension
+    state = AgentState(context.saga)
+    context.set_extension(state)
+    return state
 
 
 def get_agent_steps(context: SagaContext) -> set[str]:

@@ -38,7 +38,8 @@ def choose_retry_policy(attempts: int, saga: Saga | None) -> RetryPolicy:
     """Return the policy of a model request. A child saga counts as applied, because its parent may have steps."""
     context = get_saga_context(saga) if saga else None
     has_work = context and (
-        context.parent or any(each.is_saga or (each.stands and each.changed) for each in context.records)
+        context.parent
+        or any(each.is_saga or (each.stands and each.changed) for each in context.steps.records)
     )
     return RetryPolicy(maximum_interval=MAX_DELAY, maximum_attempts=_LONG_ATTEMPTS if has_work else attempts)
 

@@ -36,7 +36,6 @@ from rescind._core.own_undo._call_as_undo import run_as_compensation
 from rescind._core.own_undo._compensation_calls import make_stuck_error, raise_if_task_cancelled
 from rescind._core.own_undo._matching import CompensationCall, Declaration, find_compensated_tools
 from rescind._core.own_undo._outbound_call import OutboundCall
-from rescind._core.own_undo._saga_undo import move_to_records
 from rescind._core.protocol._keys import shorten_id
 from rescind._core.protocol._report import Record
 from rescind._core.protocol._saga_activities import (
@@ -122,7 +121,9 @@ class LegacyCompensationCalls:
                 return asyncio.create_task(_undo_once(block, claims, record, call))
         for block, claims in candidates:
             context = block.context
-            has_others = context.inherited.numbers or any(record.is_saga for record in context.records)
+            has_others = context.steps.inherited.numbers or any(
+                record.is_saga for record in context.steps.records
+            )
             if has_others and Marker.COMPENSATION.is_active(shorten_id(call.name, MAX_MARKER_NAME_BYTES)):
                 return asyncio.create_task(_undo_step_in_ledger(block, claims, call))
         return None
@@ -158,7 +159,7 @@ def _find_record(
     """Return the saga's newest unclaimed step in this run whose undo the call matches, or None."""
     states = (RecordState.APPLIED,) if block.progress.is_sealed else COMPENSATED_STATES
     is_unwinding = block.progress.is_closed and not block.progress.is_sealed
-    for record in reversed(block.context.records):
+    for record in reversed(block.context.steps.records):
         if record.tool in tools and record.state in states and record.step not in claims.steps:
             queue = (record.reversal.queue if record.reversal else None) or workflow.info().task_queue
             must_be_whole = record.state is RecordState.APPLIED and not is_unwinding
@@ -187,8 +188,10 @@ async def _claim_step_in_ledger(block: SagaBlock, claims: _Claims, call: Outboun
             saga=context.saga,
             epoch=context.epoch,
             call=call.encode(),
-            inherited=context.inherited,
-            children=[record.step for record in context.records if record.is_saga and not record.running],
+            inherited=context.steps.inherited,
+            children=[
+                record.step for record in context.steps.records if record.is_saga and not record.running
+            ],
             claimed=sorted(claims.steps),
         )
         summary = f"find the step that {call.name} undoes"
@@ -198,7 +201,7 @@ async def _claim_step_in_ledger(block: SagaBlock, claims: _Claims, call: Outboun
         record = make_record_from_effect(found.standing[0], OTHER_RUN_ORIGIN)
         claims.steps.add(record.step)
         if record.state is RecordState.APPLIED and not context.progress.is_closed:
-            move_to_records(context, record)
+            context.steps.move_from_checkpoint(record)
         return record
 
 

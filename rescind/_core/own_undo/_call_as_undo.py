@@ -82,7 +82,7 @@ async def run_as_compensation(context: SagaContext, record: Record, call: Outbou
         **context.make_step_ref(record).model_dump(),
         whole=False,
         arguments=call.encode().arguments,
-        was_delivered=context.was_delivered(record),
+        was_delivered=context.step_tasks.was_delivered(record),
     )
     record.undoings += 1
     context.set_state(record, RecordState.UNDOING)

@@ -54,7 +54,7 @@ from rescind._core.own_undo._matching import (
     find_compensated_tools,
 )
 from rescind._core.own_undo._outbound_call import OutboundCall
-from rescind._core.own_undo._saga_undo import add_reported_grades, move_to_records, run_before_commit
+from rescind._core.own_undo._saga_undo import add_reported_grades, run_before_commit
 from rescind._core.protocol import _saga_activities as activities
 from rescind._core.protocol._keys import shorten_id
 from rescind._core.protocol._payloads import StepRef
@@ -76,12 +76,13 @@ from rescind._core.saga._registry import (
     has_saga,
     track_unjoined_call,
 )
+from rescind._core.saga._rollback_state import get_savepoint_scope
 from rescind._core.saga._saga import get_current_saga, get_saga_context
 from rescind._core.saga._scheduling import (
     make_activity_error,
     start_internal_activity,
 )
-from rescind._core.saga._state import SagaContext, get_savepoint_scope
+from rescind._core.saga._state import SagaContext
 from rescind._core.saga._unwind import make_record_from_effect, store_report_again
 
 _WAIT = workflow.ActivityCancellationType.WAIT_CANCELLATION_COMPLETED
@@ -141,7 +142,7 @@ class CompensationCalls:
         if record is None or not _is_patched(call):
             return None
         context.reject_past_pivot(f"{call.name}, which would undo {record.step},", record.step)
-        position = len(context.records)
+        position = len(context.steps.records)
         return asyncio.create_task(_cancel_out(context, record, position, call, call.send()))
 
     async def _stand_in(
@@ -168,7 +169,7 @@ class CompensationCalls:
         registry = find_registry()
         blocks = registry.get_unfinished() if registry else []
         for block in blocks:
-            block.context.unrecorded_calls += 1
+            block.context.rollbacks.add_unrecorded_call()
         were_undoing = [block for block in blocks if _is_undoing(block)]
         undo: Awaitable[Any] | None = None
         try:
@@ -195,7 +196,7 @@ class CompensationCalls:
                 await self._admit_and_record(call, tools, match)
         finally:
             for block in blocks:
-                block.context.unrecorded_calls -= 1
+                block.context.rollbacks.remove_unrecorded_call()
         if undo is None:
             return await self._send(call, match)
         return await undo
@@ -299,12 +300,12 @@ class CompensationCalls:
                 return None
             return _skip_or_fail(record, call, match)
 
-        for known in context.records:
+        for known in context.steps.records:
             if known.step == match.step:
                 return None if known.running else self._undo(block, known, call)
         # The step has no record here, because an earlier run or a child saga made it.
         if record.state is RecordState.APPLIED and not context.progress.is_closed:
-            move_to_records(context, record)
+            context.steps.move_from_checkpoint(record)
         return self._undo(block, record, call)
 
     async def _undo(self, block: SagaBlock, record: Record, call: OutboundCall) -> Any:
@@ -321,16 +322,11 @@ class CompensationCalls:
             result = await await_shielded(asyncio.ensure_future(undo), note_cancellation)
             if result is None:
                 # The call has not undone the step. If the saga is ending, its outcome decides about the call.
-                await wait_shielded(lambda: block.progress.has_ended or not context.progress.is_closed)
-                if (
-                    block.progress.is_sealed
-                    and context.progress.is_closed
-                    and record.state is RecordState.APPLIED
-                ):
+                progress = block.progress
+                await wait_shielded(lambda: progress.has_ended or not progress.is_closed)
+                if progress.is_sealed and progress.is_closed and record.state is RecordState.APPLIED:
                     return await self._send_after_seal(context, record, call)
-                is_rolled_back = block.progress.has_ended and not (
-                    block.is_incomplete or block.progress.is_sealed
-                )
+                is_rolled_back = progress.has_ended and not (block.is_incomplete or progress.is_sealed)
                 if not is_rolled_back:
                     await _skip_or_fail(record, call)
         except ActivityError, ApplicationError, asyncio.CancelledError:
@@ -431,11 +427,7 @@ def _is_undoing(block: SagaBlock) -> bool:
     if block.progress.has_ended:
         return False
     context = block.context
-    return (
-        context.progress.is_closed
-        or context.undo_lock.locked()
-        or not all(task.done() for task in context.rollbacks)
-    )
+    return context.progress.is_closed or context.undo_lock.locked() or context.rollbacks.is_any_running
 
 
 def _is_exempt_from_undoable_only(call: OutboundCall, match: MatchedStep | None) -> bool:
@@ -487,7 +479,7 @@ def _find_reversed_step(
     The two cancel out only if no step lies between them, and no rollback can cover one without the other.
     """
     outstanding = [
-        record for record in sort_newest_first(context.records) if record.state not in CLEARED_STATES
+        record for record in sort_newest_first(context.steps.records) if record.state not in CLEARED_STATES
     ]
     matches = [record for record in outstanding if _matches_record(call, tools, record)]
     if len(matches) != 1 or matches[0] is not outstanding[0]:
@@ -495,7 +487,7 @@ def _find_reversed_step(
     if context.progress.is_committed or context.progress.stop_reason:
         return None
     record = matches[0]
-    if record not in context.records[context.last_mark :]:
+    if record not in context.steps.records[context.steps.last_mark :]:
         return None  # `undo_to` could undo the call alone
     savepoint = get_savepoint_scope(context.saga)
     if savepoint is not None and record not in savepoint.records:
@@ -520,14 +512,14 @@ async def _record_cancelled_out(
 ) -> None:
     """Record that the call's step at `position` and `record` have undone each other, or else leave both applied."""
     async with context.undo_lock:
-        new_records = context.records[position:]
+        new_records = context.steps.records[position:]
         declaration = call.find_declaration()
         ran_as_step = declaration and any(item.tool == declaration.tool.name for item in new_records)
         if not ran_as_step:
             await _record_retired_call(context, record, call)
             return
         # While the call ran, another task may have started a step, set a mark or ended the saga.
-        if len(new_records) != 1 or context.last_mark >= position:
+        if len(new_records) != 1 or context.steps.last_mark >= position:
             return
         if context.progress.is_closed or context.progress.is_committed:
             return

@@ -17,7 +17,7 @@ from rescind._core.contract._errors import SagaRefused, UndoIncomplete
 from rescind._core.contract._models import Grade
 from rescind._core.contract._sentences import OTHER_RUN_ORIGIN
 from rescind._core.contract._tool_names import format_tool_name
-from rescind._core.protocol._report import Outcome, Record, StepCounts, has_no_outstanding_effect
+from rescind._core.protocol._report import Outcome, Record, has_no_outstanding_effect
 from rescind._core.protocol._saga_activities import REQUEST_UNDO_ACTIVITY, RequestUndoInput, RequestUndoResult
 from rescind._core.protocol._states import CLEARED_STATES
 from rescind._core.saga._block import SagaBlock
@@ -47,9 +47,9 @@ async def undo_one_step(own: SagaBlock, step: object) -> None:
 async def _resolve_step(context: SagaContext, step: object) -> str:
     """Return the full name of a step, given its name or the handle of its call."""
     if isinstance(step, str):
-        return context.qualify_step(step)
+        return context.steps.qualify(step)
     task: Any = getattr(step, "step_task", step)
-    started = context.steps_by_task
+    started = context.step_tasks.steps_by_task
     if _is_task(task):
         # Conditions are checked once no task can run, so the task's step is starting by then.
         if task not in started:
@@ -86,20 +86,20 @@ async def run_before_commit[T](context: SagaContext, undo: Coroutine[Any, Any, T
     async def wait() -> None:  # only the caller receives the undo's error
         await workflow.wait([task])
 
-    context.rollbacks.append(asyncio.ensure_future(wait()))
+    context.rollbacks.add_task(asyncio.ensure_future(wait()))
     return await task
 
 
 async def _undo_in_open_saga(context: SagaContext, step: str) -> bool:
     """Roll back the step and return True, or return False if the whole saga began to be undone first."""
-    records = [record for record in context.records if record.step == step]
+    records = [record for record in context.steps.records if record.step == step]
     if not records:
         records = await _load_records(context, step)
     for record in records:
         is_irreversible = record.reversal is not None and record.reversal.compensate is None
         if record.stands and record.changed and is_irreversible:
             raise SagaRefused(f"{step} was not undone: {format_tool_name(record.tool)} is irreversible")
-    context.withdrawn_steps.add(step)
+    context.rollbacks.withdraw_step(step)
     await roll_back_records(context, [record for record in records if record.state not in CLEARED_STATES])
     if all(record.state in CLEARED_STATES for record in records):
         return True
@@ -111,8 +111,8 @@ async def _undo_in_open_saga(context: SagaContext, step: str) -> bool:
 async def _load_records(context: SagaContext, step: str) -> list[Record]:
     """Return the outstanding steps under this name that an earlier run or a child saga has made."""
     found = await _request_undo(context, step)
-    known = {record.step: record for record in context.records}
-    standing = {context.qualify_step(name) for name in context.make_checkpoint().standing()}
+    known = {record.step: record for record in context.steps.records}
+    standing = {context.steps.qualify(name) for name in context.make_checkpoint().standing()}
     if any(effect.step not in known and effect.step not in standing for effect in found.outstanding):
         raise SagaRefused(
             f"{step} was not undone: its child saga has not completed. Wait for the child first"
@@ -123,29 +123,12 @@ async def _load_records(context: SagaContext, step: str) -> list[Record]:
     ]
     for record in records:
         if record.step not in known and not context.progress.is_closed:
-            move_to_records(context, record)
+            context.steps.move_from_checkpoint(record)
     return records
 
 
-def move_to_records(context: SagaContext, record: Record) -> None:
-    """Move a step of a child saga or of an earlier run from its checkpoint to this saga's records.
-
-    The seal expects every step in a checkpoint to be applied, so a step must leave it before it is undone.
-    """
-    context.records.append(record)
-    for child, checkpoint in context.child_checkpoints.items():
-        if record.step.startswith(f"{child}/"):
-            context.child_checkpoints[child] = checkpoint.without(record.step.removeprefix(f"{child}/"))
-            return
-    before = context.inherited
-    context.inherited = before.without(record.step.removeprefix(before.step_prefix))
-    context.unlisted_counts -= StepCounts(
-        steps=before.steps - context.inherited.steps, standing=int(record.changed)
-    )
-
-
 async def _request_undo(context: SagaContext, step: str) -> RequestUndoResult:
-    has_children = any(record.step == step and record.is_saga for record in context.records)
+    has_children = any(record.step == step and record.is_saga for record in context.steps.records)
     params = RequestUndoInput(saga=context.saga, step=step, is_known=has_children)
     found = await start_internal_activity(REQUEST_UNDO_ACTIVITY, params, None, f"prepare to undo {step}")
     if found.refusal:
@@ -167,10 +150,10 @@ async def _undo_in_ended_saga(own: SagaContext, step: str) -> None:
     if found.is_requested:
         current_live_details.set(None)  # the Web UI keeps showing the workflow's own sagas
         await undo_in_reverse(context, records, whole=False)
-    own.unlisted_grades.update(context.list_grades())
-    add_reported_grades(own.saga, context.list_grades())
+    own.steps.add_grades(context.steps.list_grades())
+    add_reported_grades(own.saga, context.steps.list_grades())
     by_step = {record.step: record for record in records}
-    for kept in (*own.records, *ensure_registry().list_steps(own.saga)):
+    for kept in (*own.steps.records, *ensure_registry().list_steps(own.saga)):
         if record := by_step.get(kept.step):
             kept.state = record.state
             kept.restoration = record.restoration
@@ -178,7 +161,10 @@ async def _undo_in_ended_saga(own: SagaContext, step: str) -> None:
     if left := [record for record in records if not has_no_outstanding_effect(record)]:
         if found.is_requested:
             await open_reconciliation(
-                own.saga, task_queue=own.task_queue, reference=own.reference, min_version=found.min_version
+                own.saga,
+                task_queue=own.task_queue,
+                reference=own.options.reference,
+                min_version=found.min_version,
             )
         listed = "; ".join(
             f"{item.step} is {item.state.value}: {item.error or 'see the ledger'}" for item in left

@@ -144,7 +144,7 @@ async def _wait_for_undo_approval(context: SagaContext, params: UndoSagaInput, c
         request=_build_approval_request(params, critical),
         started=workflow.now(),
     )
-    context.records.append(record)
+    context.steps.push(record)
     try:
         await approvals.wait_for_approval(record, risk=Risk.CRITICAL, approvers=_REQUIRED_APPROVERS)
     except StepFailed as failed:
@@ -203,18 +203,21 @@ class UndoSagaWorkflow:
     def _build_context(self, params: UndoSagaInput, claim: ClaimSagaResult) -> SagaContext:
         whole = params.steps is None
         context = SagaContext.from_claimed_saga(
-            params.saga, claim.epoch or 0, claim.records, whole=whole, queue=self._choose_ledger_queue(params)
+            params.saga,
+            claim.epoch or 0,
+            claim.records,
+            whole=whole,
+            queue=self._choose_ledger_queue(params),
+            step_queues=self._queues,
+            untracked_calls=claim.beside,
         )
-        for record in context.records:  # only ledger activities may fall back to another queue
+        for record in context.steps.records:  # only ledger activities may fall back to another queue
             if record.reversal and not record.reversal.queue:
                 record.reversal = record.reversal.model_copy(update={"queue": params.task_queue})
-        context.step_queues = self._queues
-        context.min_version = claim.min_version
-        context.unlisted_counts = claim.unlisted_counts
-        context.unlisted_grades = set(claim.grades)
-        context.untracked_calls = claim.beside
+        context.note_min_version(claim.min_version)
+        context.steps.set_unlisted(claim.unlisted_counts, claim.grades)
         context.progress.set_interruption(claim.interruption)
-        context.has_state_attribute = claim.shown
+        context.note_state_attribute(is_available=claim.shown)
         return context
 
     async def _undo_page(self, params: UndoSagaInput, claim: ClaimSagaResult) -> SagaReport | UndoSagaInput:
@@ -222,7 +225,7 @@ class UndoSagaWorkflow:
         context = self._build_context(params, claim)
         self._context = context
         context.begin_unwind()
-        to_undo = [record for record in context.newest_first() if record.step in claim.steps_to_undo]
+        to_undo = [record for record in context.steps.newest_first() if record.step in claim.steps_to_undo]
         applied = (record for record in to_undo if record.state is RecordState.APPLIED)
         named = {*params.let_stand, *claim.let_stand}
         to_waive = [record for record in applied if record.step in named]
@@ -232,7 +235,7 @@ class UndoSagaWorkflow:
         for record in to_waive:
             await _waive_irreversible_step(context, params, record)
         if claim.more:
-            position = {"epoch": claim.epoch, "below": to_undo[-1].seq, "counts": context.count_steps()}
+            position = {"epoch": claim.epoch, "below": to_undo[-1].seq, "counts": context.steps.count()}
             return params.model_copy(update=position)
         return await _finish_undo(context, params, named, claimed=claim.epoch is not None)
 
@@ -284,7 +287,7 @@ async def _finish_undo(
 ) -> SagaReport:
     """Return the final report. Raise `UndoIncomplete` if a step is unresolved, or if a `named` one was waived."""
     report = await _report_undo_outcome(context, params, claimed=claimed)
-    waived = {record.step: record.summary for record in context.records if was_waived(record)}
+    waived = {record.step: record.summary for record in context.steps.records if was_waived(record)}
     report.steps = [  # the effect of a waived step remains, whoever waived it
         step.model_copy(update={"compensation": CompensationStatus.FAILED}) if step.step in waived else step
         for step in report.steps
@@ -307,9 +310,9 @@ async def _report_undo_outcome(context: SagaContext, params: UndoSagaInput, *, c
             raise_unwind_outcome(report, cause, cause)
         return report
     # What follows reports a partial undo, or a saga that was already closed and therefore not claimed.
-    unresolved = [record for record in context.records if not has_no_outstanding_effect(record)]
+    unresolved = [record for record in context.steps.records if not has_no_outstanding_effect(record)]
     outcome = Outcome.INCOMPLETE if unresolved else Outcome.UNDONE
-    if not unresolved and any(map(was_waived, context.records)):
+    if not unresolved and any(map(was_waived, context.steps.records)):
         outcome = Outcome.LEFT
     report = context.build_report(outcome, error=cause.message, unwound=True)
     context.set_headline(report.status.describe(report.grades))

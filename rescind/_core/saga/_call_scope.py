@@ -58,7 +58,7 @@ def is_callers_step(match: MatchedStep) -> bool:
         is_related = (
             not block.progress.has_ended or block.progress.is_sealed or block.handler is current_handler.get()
         )
-        steps = block.context.list_ended_steps()
+        steps = block.context.steps.list_ended()
     elif registry and match.saga in registry.undone:
         handler, steps = registry.undone[match.saga]
         is_related = handler is current_handler.get()
@@ -125,7 +125,7 @@ def _was_rolled_back_with_default_saga(match: MatchedStep) -> bool:
         return False
     if not block.progress.has_ended or block.progress.is_sealed:
         return False
-    return _is_among(match, block.context.list_ended_steps())
+    return _is_among(match, block.context.steps.list_ended())
 
 
 def list_callers_sagas() -> dict[str, str]:

@@ -127,7 +127,7 @@ async def run_child_saga[ChildInputT, ChildResultT](
 ) -> ChildResultT:
     """Run a child saga, given its run method or workflow type, as a step. See `Saga.child` for the errors."""
     workflow_type = run if isinstance(run, str) else get_workflow_name(run)
-    record = context.make_record(name or workflow_type, "", f"child saga {workflow_type}")
+    record = context.steps.make_record(name or workflow_type, "", f"child saga {workflow_type}")
     record.is_saga = True
     push_step(context, record)
     owner = parse_saga_id(context.saga).short_name if context.key else workflow.info().workflow_id
@@ -136,7 +136,7 @@ async def run_child_saga[ChildInputT, ChildResultT](
     with context.mark_running(record):
         with context.throttle.count_running():
             child_result = await _execute_child_step(context, record, workflow_type, arg, child_id)
-        context.child_checkpoints[record.step] = child_result.part
+        context.steps.add_child_checkpoint(record.step, child_result.part)
         record.changed = False  # the effects belong to the child's own steps, and not to this record
         context.set_state(record, RecordState.APPLIED)
         raise_if_cancelled()
@@ -154,8 +154,8 @@ async def _execute_child_step(
         epoch=context.epoch,
         step=record.step,
         seq=record.seq,
-        undoable_only=context.undoable_only,
-        allows_undeclared=context.allows_undeclared,
+        undoable_only=context.options.undoable_only,
+        allows_undeclared=context.options.allows_undeclared,
         concurrent_steps=context.list_concurrent_steps(record),
         pivots=context.parent.pivots if context.parent else tuple(sorted(context.pivots)),
     )
@@ -197,8 +197,8 @@ async def _check_child(context: SagaContext, record: Record, params: CheckChildI
     checked = await await_shielded(
         start_internal_activity(CHECK_CHILD_ACTIVITY, params, None, summary), lambda: None
     )
-    context.unlisted_grades.update(checked.grades)
-    if not context.undoable_only:
+    context.steps.add_grades(checked.grades)
+    if not context.options.undoable_only:
         context.add_untracked_calls(checked.untracked_calls)
         context.note_undeclared_calls(checked.untracked_calls)
     if checked.state is RecordState.IN_DOUBT:
@@ -235,7 +235,7 @@ def _add_child_report(context: SagaContext, child: asyncio.Future[Any]) -> None:
         report = _read_report(error.__cause__) if error else _read_result(child.result()).part
         if report:
             context.add_untracked_calls(report.beside)
-            context.unlisted_grades.update(report.grades)
+            context.steps.add_grades(report.grades)
             _add_unannounced_calls(context, report)
 
 
@@ -246,7 +246,7 @@ def _add_unannounced_calls(context: SagaContext, report: SagaReport | SagaCheckp
             context.note_undeclared_calls(report.beside)
     elif calls := report.unannounced:
         context.note_undeclared_calls(calls.undeclared)
-        context.passed_calls.unjoined.update(calls.unjoined)
+        context.passed_calls.add_unjoined(calls.unjoined)
         context.passed_calls.mark_passed(calls.due)
 
 

@@ -187,9 +187,9 @@ async def seal_saga(context: SagaContext, *, is_commit_held: bool = False) -> Ba
             f"the saga can't be committed: {', '.join(dropped)} was started but not awaited, and has not run. Await "
             "every step before `saga.commit()`"
         )
-    await context.wait_for_undo_tasks()
+    await context.rollbacks.wait_for_tasks()
     if context.parent is not None:
-        context.set_headline(f"{SagaStatus.DONE.describe(context.list_grades())}, as a child saga")
+        context.set_headline(f"{SagaStatus.DONE.describe(context.steps.list_grades())}, as a child saga")
         return None
     mode = _SealMode.FINAL if is_commit_held else _choose_seal_mode(context)
     context.progress.choose_seal(is_recorded=mode is not _SealMode.LOCAL)
@@ -206,7 +206,8 @@ def _choose_seal_mode(context: SagaContext) -> _SealMode:
         return _SealMode.LOCAL
     # A cancellation that was sent during quick steps arrives only with the seal's result, and must still undo the
     # saga. So a final commit after quick steps is sealed provisionally first, except past a pivot.
-    if context.progress.is_commit_final and (context.declared_pivot or not context.local_activities.was_used):
+    may_hide_cancellation = context.local_activities.was_used and not context.steps.declared_pivot
+    if context.progress.is_commit_final and not may_hide_cancellation:
         return _SealMode.FINAL
     return _SealMode.PROVISIONAL
 
@@ -275,7 +276,7 @@ def must_record_before_seal(context: SagaContext) -> bool:
 
 async def _run_seal(context: SagaContext, activity_id: str, *, final: bool) -> Exception | None:
     """Close the saga to new steps and run the seal activity once. Return its error, but raise `SagaTakenOver`."""
-    await context.wait_for_undo_tasks()
+    await context.rollbacks.wait_for_tasks()
     keys = context.get_applied_keys()
     context.set_headline("done")
     info = workflow.info()
@@ -284,14 +285,14 @@ async def _run_seal(context: SagaContext, activity_id: str, *, final: bool) -> E
         saga=context.saga,
         epoch=context.epoch,
         digest=seal_digest(keys),
-        table=append_grades(context.render_table("done"), context.list_grades()),
+        table=append_grades(context.render_table("done"), context.steps.list_grades()),
         final=final,
         untracked_calls=tuple(context.untracked_calls),
         keeps_locks=not context.progress.has_left_block,
         is_provisional=context.progress.is_commit_final and not final,
-        reference=context.reference,
+        reference=context.options.reference,
         original_run_id=info.original_execution_run_id if was_reset else None,
-        shared_notices=context.passed_calls.take_notices(context.saga, context.reference),
+        shared_notices=context.passed_calls.take_notices(context.saga, context.options.reference),
     )
     context.progress.begin_seal(keeps_locks=params.keeps_locks)
     summary = f"done: {len(keys)} steps applied"
@@ -318,13 +319,13 @@ async def _undo_unclaimed_steps(context: SagaContext, error: Exception) -> bool:
     unclaimed = await start_internal_activity(
         FIND_UNCLAIMED_STEPS_ACTIVITY, context.make_unwind_input(), "unclaimed", summary
     )
-    known = {record.step for record in context.records}
+    known = {record.step for record in context.steps.records}
     origin = "from a discarded workflow task"
     records = [
         make_record_from_effect(effect, origin) for effect in unclaimed.standing if effect.step not in known
     ]
-    context.records += records
-    context.partial_reason = UndoReason(kind="abandoned", message="its workflow task was discarded")
+    context.steps.push_all(records)
+    context.rollbacks.set_reason(UndoReason(kind="abandoned", message="its workflow task was discarded"))
     await undo_in_reverse(context, records, whole=False)
     return bool(records)
 

@@ -122,4 +122,6 @@ def _build_notice(context: SagaContext, event: str) -> Notice:
             "and catch `SagaRefused` in a handler that calls it. Moving or removing a call needs `workflow.patched()`"
         ),
     )
-    return Notice(saga=context.saga, task_queue=context.task_queue, reference=context.reference, cause=text)
+    return Notice(
+        saga=context.saga, task_queue=context.task_queue, reference=context.options.reference, cause=text
+    )

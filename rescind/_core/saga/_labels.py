@@ -10,5 +10,5 @@ def build_labels(context: SagaContext) -> SagaLabels | None:
     """Return the saga's labels. A child saga has none: it knows its root only from a header, which is not encrypted."""
     if context.parent is not None:
         return None
-    reference = context.reference[:MAX_REFERENCE_CHARS] if context.reference else None
+    reference = context.options.reference[:MAX_REFERENCE_CHARS] if context.options.reference else None
     return SagaLabels(workflow_type=workflow.info().workflow_type, reference=reference)

@@ -29,8 +29,9 @@ from rescind._core.protocol._report import Record
 from rescind._core.saga._concurrency import is_workflow_cancelled
 from rescind._core.saga._labels import build_labels
 from rescind._core.saga._patches import Marker, Patch
+from rescind._core.saga._rollback_state import is_savepoint_rolled_back
 from rescind._core.saga._scheduling import start_internal_activity
-from rescind._core.saga._state import SagaContext, is_savepoint_rolled_back
+from rescind._core.saga._state import SagaContext
 
 _MAX_LISTED_SAGAS = 3
 
@@ -85,18 +86,19 @@ async def acquire_declared_locks(context: SagaContext, names: tuple[str, ...]) -
         StepFailed: A lock is quarantined, or the wait timed out or would never end.
     """
     inherited = workflow.memo_value(_PARENT_LOCKS_MEMO, (), type_hint=list[str]) if context.parent else ()
-    context.locks = (*names, *inherited)
+    context.set_locks((*names, *inherited))
     if not names or not Marker.LOCKS.is_active():
         return
     requester = f"{context.parent.step}/locks" if context.parent else "locks"
     try:
-        await _start_wait(context, requester, names, context.lock_timeout, take=True)
+        await _start_wait(context, requester, names, context.options.lock_timeout, take=True)
     except ActivityError as error:
         raise_if_taken_over(error)
         if is_cancelled_exception(error):
             raise asyncio.CancelledError from error
         raise StepFailed(get_cause_message(error), step=requester, absent=True) from error
-    context.has_taken_locks = not inherited
+    if not inherited:
+        context.note_locks_taken()
     context.set_headline("running")
 
 
@@ -135,7 +137,7 @@ async def run_when_admitted[T](
             if not (Patch.STEP_WAITS.is_active() or must_take):
                 raise
         blocked_since = blocked_since or workflow.now()
-        timeout = context.lock_timeout - (workflow.now() - blocked_since)
+        timeout = context.options.lock_timeout - (workflow.now() - blocked_since)
         wait = _start_wait(context, record.step, tuple(names), timeout, take=must_take)
         await context.in_flight.wait_for_step(record.step, wait)
         context.set_headline("running")
@@ -180,7 +182,10 @@ def may_follow_failed_attempt(context: SagaContext) -> bool:
 
 def _start_once_check(context: SagaContext, *, once: bool | None) -> ActivityHandle[_locks.OnceResult]:
     params = _locks.OnceInput(
-        saga=context.saga, epoch=context.epoch, timeout=context.lock_timeout.total_seconds(), once=once
+        saga=context.saga,
+        epoch=context.epoch,
+        timeout=context.options.lock_timeout.total_seconds(),
+        once=once,
     )
     spec = _locks.CHECK_ONCE_ACTIVITY
     timeout = spec.start_to_close + timedelta(seconds=TIMINGS.history_read_seconds if once is None else 0)

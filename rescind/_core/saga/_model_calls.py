@@ -245,9 +245,11 @@ class ModelCall:
     def reject_in_doubt(context: SagaContext, name: str) -> None:
         """Raise `SagaRefused` for a model's write if a step's outcome is unknown, so that the saga cannot commit."""
         steps = [
-            each.step for each in context.records if each.state is RecordState.IN_DOUBT and not each.running
+            each.step
+            for each in context.steps.records
+            if each.state is RecordState.IN_DOUBT and not each.running
         ]
-        if steps and name not in context.read_only_calls and Patch.STOP_WRITES_IN_DOUBT.is_active():
+        if steps and name not in context.options.read_only_calls and Patch.STOP_WRITES_IN_DOUBT.is_active():
             raise SagaRefused(
                 f"{format_tool_name(name)} was not run, because the outcome of {steps[0]} is unknown. Make no further "
                 "changes: the saga cannot commit, and an operator will check that step"
@@ -300,7 +302,7 @@ class ModelCall:
         step = (
             None
             if tool.allow_repeats
-            else context.model_writes.find_equal_step(context.records, tool, request)
+            else context.model_writes.find_equal_step(context.steps.records, tool, request)
         )
         self.question_repeat(context, tool.name, request, step)
 

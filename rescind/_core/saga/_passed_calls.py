@@ -26,7 +26,7 @@ class PassedCalls:
     """The calls of one saga about which a rollback would alert, or has yet to alert.
 
     Attributes:
-        unjoined: The names of the declared calls that ran beside the saga.
+        unjoined: The names of the declared calls that ran while the saga was open, but did not join it.
         count: The number of undeclared calls so far, which a `Mark` stores.
     """
 
@@ -36,6 +36,10 @@ class PassedCalls:
         self.count = 0
         self._undeclared = dict.fromkeys(inherited.undeclared, 0)  # by name, `count` after the latest call
         self._due = set(inherited.due)
+
+    def add_unjoined(self, names: Iterable[str]) -> None:
+        """Note declared calls that joined no saga."""
+        self.unjoined.update(names)
 
     def add_undeclared(self, name: str) -> None:
         """Note a call that has no declaration."""

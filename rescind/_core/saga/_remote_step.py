@@ -180,7 +180,9 @@ class RemoteStep:
         def start(forward: StartActivityInput) -> asyncio.Task[StepResult]:
             """Return a task in place of the handle of `forward`, the activity that `Saga.step` is starting."""
             if self._activity:  # the activity that records the step also records its priority
-                get_saga_context(saga).set_step_placement(forward.args[0].step, None, self._activity.priority)
+                get_saga_context(saga).steps.set_placement(
+                    forward.args[0].step, None, self._activity.priority
+                )
                 forward = dataclasses.replace(forward, priority=self._activity.priority)
             return asyncio.create_task(self._execute(forward))
 

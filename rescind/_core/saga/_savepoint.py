@@ -31,8 +31,9 @@ from rescind._core.saga import _exit, _unwind
 from rescind._core.saga._concurrency import is_workflow_cancelled, raise_if_evicted, run_shielded
 from rescind._core.saga._model_calls import ModelCall, ModelResponse
 from rescind._core.saga._patches import Patch
+from rescind._core.saga._rollback_state import SavepointScope, get_savepoint_scope, set_savepoint_scope
 from rescind._core.saga._scheduling import start_internal_activity
-from rescind._core.saga._state import SagaContext, SavepointScope, get_savepoint_scope, set_savepoint_scope
+from rescind._core.saga._state import SagaContext
 from rescind._core.saga._step import raise_if_cancelled
 from rescind._temporal_compat import has_pending_commands, has_runnable_tasks
 
@@ -67,7 +68,7 @@ class Savepoint(AbstractAsyncContextManager["Savepoint"]):
         """Open the savepoint. Nothing is scheduled or written."""
         self._scope = SavepointScope(self._context.saga)
         set_savepoint_scope(self._scope)
-        self._context.open_savepoints.append(self._scope)
+        self._context.rollbacks.open_savepoint(self._scope)
         # In a model's tool call, the whole savepoint counts as one reversible call, for which the irreversible calls of
         # the same response wait. For example, one tool books in a savepoint while another would send the confirmation.
         self._model_call = ModelCall.find(self._context)
@@ -88,7 +89,7 @@ class Savepoint(AbstractAsyncContextManager["Savepoint"]):
             return
         raise_if_evicted()
         cause = None if error is None else _exit.classify_exit(error, committed=False)
-        self._context.open_savepoints.remove(scope)
+        self._context.rollbacks.close_savepoint(scope)
         set_savepoint_scope(scope.previous)
         if self._model_call:
             self._model_call.end_delegation(self._context, has_failed=error is not None)
@@ -102,7 +103,7 @@ class Savepoint(AbstractAsyncContextManager["Savepoint"]):
             # Any other exception may be a bug, which must undo nothing. If it fails the workflow task, Temporal
             # discards the commands of this background rollback.
             scope.rolled_back = True
-            self._context.rollbacks.append(
+            self._context.rollbacks.add_task(
                 asyncio.ensure_future(self._roll_back_quietly(scope, _exit.to_failure(error)))
             )
         else:
@@ -118,7 +119,7 @@ class Savepoint(AbstractAsyncContextManager["Savepoint"]):
         being undone instead.
         """
         if not self._context.progress.is_closed and _exit.should_undo_if_caught(cause):
-            self._context.rollbacks.append(asyncio.ensure_future(self._roll_back_quietly(scope, cause)))
+            self._context.rollbacks.add_task(asyncio.ensure_future(self._roll_back_quietly(scope, cause)))
 
     async def _roll_back_quietly(self, scope: SavepointScope, cause: BaseException) -> None:
         with suppress(RollbackIncomplete):  # it has stopped the saga, so the next step or commit reports it
@@ -152,7 +153,7 @@ class Mark:
 async def roll_back_to_mark(context: SagaContext, mark: Mark) -> list[Record]:
     """Implement `Saga.undo_to`, and return the undone records, newest first."""
     context.extension.drop_deferred(mark.deferred)
-    records = [record for record in context.records[mark.steps :] if record.state not in CLEARED_STATES]
+    records = [record for record in context.steps.records[mark.steps :] if record.state not in CLEARED_STATES]
     calls = context.passed_calls.list_undeclared(since=mark.calls)
     await roll_back_records(context, records)
     _note_passed_calls(context, records, calls)
@@ -177,9 +178,8 @@ async def roll_back_records(context: SagaContext, records: list[Record]) -> None
 
 async def wait_for_rollbacks(context: SagaContext) -> None:
     """Wait for the savepoints that are being rolled back in the background, and raise a takeover that they met."""
-    await context.wait_for_undo_tasks()
-    while context.rollbacks:
-        context.rollbacks.pop().result()
+    await context.rollbacks.wait_for_tasks()
+    context.rollbacks.raise_task_errors()
 
 
 async def undo_abandoned_steps(context: SagaContext, *, patch: Patch) -> None:
@@ -193,14 +193,11 @@ async def undo_abandoned_steps(context: SagaContext, *, patch: Patch) -> None:
     if context.progress.is_committed or is_workflow_cancelled():
         return
     cancelled: list[Record] = []
-    if (
-        not context.progress.is_closed
-        and context.may_have_cancelled_steps()
-        and Patch.UNDO_CANCELLED_STEPS.is_active()
-    ):
+    may_have_cancelled = not context.progress.is_closed and context.may_have_cancelled_steps()
+    if may_have_cancelled and Patch.UNDO_CANCELLED_STEPS.is_active():
         await _wait_for_cancellations(context)
-        cancelled = context.list_cancelled_steps()
-    by_step = {record.step: record for record in (*context.get_abandoned_steps(), *cancelled)}
+        cancelled = context.step_tasks.list_cancelled_steps()
+    by_step = {record.step: record for record in (*context.step_tasks.get_abandoned_steps(), *cancelled)}
     abandoned = list(by_step.values())  # a step may be in both lists
     if not abandoned or not patch.is_active():  # older runs did not undo at this point
         return
@@ -231,12 +228,12 @@ def _is_cancelling(context: SagaContext, own: SavepointScope | None) -> bool:
     """
     if context.progress.is_closed:
         return False
-    is_undoing = context.undo_lock.locked() or not all(task.done() for task in context.rollbacks)
-    if is_undoing or context.unrecorded_calls or context.has_running_cancelled_step():
+    is_undoing = context.undo_lock.locked() or context.rollbacks.is_any_running
+    if is_undoing or context.rollbacks.unrecorded_calls or context.step_tasks.has_running_cancelled_step():
         return True
     if own and own.is_cancelled:  # the cleanup of a savepoint must not wait for that savepoint
         return False
-    if not any(scope.is_cancelled for scope in context.open_savepoints):
+    if not any(scope.is_cancelled for scope in context.rollbacks.open_savepoints):
         return False
     # Wait for a cancelled savepoint only while something can still happen. In an idle workflow, it has ignored its
     # cancellation, and may itself be waiting for the caller.
@@ -266,13 +263,12 @@ async def _roll_back_steps(
             return []
         await _unwind.cancel_steps_and_wait(context, records)
         context.local_activities.require_regular_activity()
-        context.partial_reason = (
+        context.rollbacks.set_reason(
             UndoReason(kind="rolled_back") if cause is None else _unwind.describe_undo_reason(context, cause)
         )
         for child in [record for record in records if record.is_saga and record.state not in CLEARED_STATES]:
             outstanding = await _unwind.begin_child_unwind(context, child.step, child.seq)
-            context.child_checkpoints.pop(child.step, None)
-            context.records += outstanding
+            context.steps.replace_child_checkpoint(child.step, outstanding)
             records += outstanding
         _unwind.mark_child_records_undone(records)
         newest_first = sort_newest_first(records)
@@ -296,7 +292,7 @@ def _is_cleared(record: Record) -> bool:
 
 async def _read_undo_order(context: SagaContext, records: list[Record]) -> None:
     """Load the steps' dependencies. Only the ledger has the resources that a tool found out while it ran."""
-    if not (context.parallel_undo and len(records) > 1 and Patch.PARALLEL_UNDO.is_active()):
+    if not (context.options.parallel_undo and len(records) > 1 and Patch.PARALLEL_UNDO.is_active()):
         return
     steps = tuple(record.step for record in records)
     params = ReadUndoOrderInput(saga=context.saga, epoch=context.epoch, steps=steps)

@@ -26,7 +26,7 @@ from rescind._core.saga._state import SagaContext
 
 def push_step(context: SagaContext, record: Record) -> None:
     """Push a step before its activity is scheduled, so that it is undone even if its response is lost."""
-    context.records.append(record)
+    context.steps.push(record)
     context.announce_step(record)
 
 
@@ -82,7 +82,7 @@ async def undo_step(
             )
 
     # The workflow's own call to a compensation may be for this step. The ledger must know it first, or both would run.
-    await wait_shielded(lambda: not context.unrecorded_calls)
+    await wait_shielded(lambda: not context.rollbacks.unrecorded_calls)
     try:
         await _step.run_on_step_queue(context, record, settle_and_compensate)
     except ActivityError as error:  # the retries are exhausted, or another attempt could not succeed
@@ -106,12 +106,12 @@ async def _run_compensation(
     context: SagaContext, record: Record, *, whole: bool, allow_local: bool, late_look: LateLook
 ) -> None:
     undo = record.reversal
-    reason = None if whole else context.partial_reason
+    reason = None if whole else context.rollbacks.reason
     params = UndoInput(
         **context.make_step_ref(record).model_dump(),
         whole=whole,
         why=reason,
-        was_delivered=None if whole else context.was_delivered(record),
+        was_delivered=None if whole else context.step_tasks.was_delivered(record),
         late_look=late_look,
         run_ends_at=_find_run_end(),
     )
@@ -145,7 +145,7 @@ async def _run_compensation(
     # The ledger has stored the reason with this step. Later compensations name the step instead of repeating the reason
     # in the history.
     if reason:
-        context.partial_reason = record.step
+        context.rollbacks.set_reason(record.step)
     context.set_state(record, RecordState.UNDONE)
 
 

@@ -18,12 +18,9 @@ from rescind._core.protocol._formatting import escape_markdown
 from rescind._core.protocol._keys import MAX_ID_BYTES
 from rescind._core.protocol._payloads import truncate_summary
 from rescind._core.protocol._report import (
-    Outcome,
     Record,
     SagaReport,
-    StepCounts,
     StepReport,
-    count_by_status,
 )
 from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._system_workflows import (
@@ -129,16 +126,13 @@ def _get_report_from_failure(failure: ChildWorkflowError) -> SagaReport | None:
 
 def _apply_undo_report(context: SagaContext, report: SagaReport) -> None:
     """Replace the records with the report's steps, keeping the summaries that this run already has."""
-    by_step = {record.step: record for record in context.records}
+    by_step = {record.step: record for record in context.steps.records}
     listed = {step.step for step in report.steps}
-    workflow_only = (record for record in context.records if record.state in _WORKFLOW_ONLY_STATES)
+    workflow_only = (record for record in context.steps.records if record.state in _WORKFLOW_ONLY_STATES)
     unlisted = [record for record in workflow_only if record.step not in listed]
-    context.unlisted_grades.update(context.list_grades(), report.grades)
-    context.counts_waivers = report.outcome is Outcome.LEFT
+    context.steps.add_grades(context.steps.list_grades())  # the records are about to be overwritten
     reported = [_copy_report_to_record(by_step.get(step.step), step) for step in report.steps]
-    context.records = reported + unlisted
-    # The report's tally also counts the steps that it does not list.
-    context.unlisted_counts = report.tally - count_by_status(context.records)
+    context.steps.replace_records(reported + unlisted, report)
 
 
 def _copy_report_to_record(record: Record | None, step: StepReport) -> Record:
@@ -153,13 +147,10 @@ def _copy_report_to_record(record: Record | None, step: StepReport) -> Record:
 def _mark_undo_interrupted(context: SagaContext) -> None:
     """Report every step that changed something as outstanding, because no report says which of them were undone."""
     expected = context.make_checkpoint().changes()
-    for record in context.records:
+    for record in context.steps.records:
         if record.step in expected:
             record.error = _UNDO_INTERRUPTED_MESSAGE
-    # `expected` includes steps of earlier runs and of child sagas, which have no record here and are only counted.
-    own = count_by_status(context.records)
-    inherited = StepCounts(steps=context.inherited.steps, standing=len(expected))
-    context.unlisted_counts = inherited - StepCounts(standing=own.standing)
+    context.steps.count_as_outstanding(expected)
 
 
 async def open_reconciliation(

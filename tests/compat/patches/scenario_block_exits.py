@@ -50,7 +50,7 @@ class LeaveBlock:
                         self.task = asyncio.create_task(saga.step(WRITE, Write()))
                         self.task.add_done_callback(asyncio.Task.exception)
                     case "rescind-undoes-unclaimed-quick-steps":
-                        saga._context.records.clear()  # as if the step had run in a discarded workflow task
+                        saga._context.steps.records.clear()  # as if the step had run in a discarded workflow task
                     case "rescind-scopes-calls-to-block" | "rescind-signal-failure-fails-workflow":
                         await send_signal("fail" if "failure" in patch else "call")
                         await workflow.wait_condition(lambda: self.is_released)

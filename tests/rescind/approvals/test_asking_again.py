@@ -33,7 +33,7 @@ async def start_step(run, tool=toy.TELL_WORLD, *, is_pre_approved=False, is_past
     saga = Saga(approval_within=HOUR, approved=[tool.name] if is_pre_approved else [])
     saga._approvals.register_update_handlers()
     if is_past_pivot:
-        saga._context.declared_pivot = saga._context.make_record("pay", "shop.pay", "pay")
+        saga._context.steps.note_declared_pivot(saga._context.steps.make_record("pay", "shop.pay", "pay"))
     return await run.start(saga.step(tool, toy.MakeThing(**REQUEST), name="mail")), saga._context
 
 
@@ -81,7 +81,7 @@ async def test_call_tells_its_worker_whether_another_request_was_approved(
 async def test_decision_takes_the_current_request_to_the_worker(run, verdict, asked, named, meant):
     _, context = await start_step(run)
     await run.end("mail#1/ask", status(digest=asked))
-    assert context.records[0].waits.digest == NEW
+    assert context.steps.records[0].waits.digest == NEW
     await run.update(verdict, step="mail#1", digest=named)
     vote = run.activities["mail#1/word-1"].input
     assert (vote.verdict, vote.digest, vote.names_digest) == (verdict, meant, bool(named))
@@ -105,7 +105,7 @@ async def test_replaced_request_loses_its_votes_and_needs_its_own_digest(run):
     await run.end("mail#1/ask", status(digest=OLD, left=60, given=["ben"]))
     update = await run.update("approve", step="mail#1")
     await run.end("mail#1/word-1", status(digest=NEW, has_changed=True, refused="changed"))
-    shown = context.records[0].waits
+    shown = context.steps.records[0].waits
     assert (update.exception().type, shown.given, shown.until) == ("NotTaken", [], NOW + HOUR)
     for digest in (None, OLD):
         with pytest.raises(ApplicationError, match="NotTaken"):
@@ -185,7 +185,7 @@ async def test_workers_reason_is_approved_with_the_request_and_the_step_runs_aga
     run, tool, people, reason, has_changed
 ):
     step, context = await start_step(run, tool, is_pre_approved=True)
-    [record] = context.records
+    [record] = context.steps.records
     assert not (await run.end("mail#1", needs_approval(reason))).asked
     request = await run.end("mail#1/ask", status())
     assert request.request == {APPROVAL_REASON_FIELD: reason, **REQUEST}
@@ -242,7 +242,7 @@ async def test_step_fails_instead_of_asking(run, failure, situation, raised):
     vars(run).update(situation)
     step, context = await start_step(run, is_pre_approved=True)
     await run.end("mail#1", failure)
-    assert (type(step.exception()), context.records[0].state, run.activities) == (raised, "absent", {})
+    assert (type(step.exception()), context.steps.records[0].state, run.activities) == (raised, "absent", {})
 
 
 async def test_step_that_was_settled_cannot_ask_to_run_again(run):
@@ -280,7 +280,7 @@ async def test_step_is_not_called_after_its_wait(
     await run.end("mail#1/ask", status(state))
     with pytest.raises(raised):
         step.result()
-    assert (context.records[0].request, run.activities) == (REQUEST, {})
+    assert (context.steps.records[0].request, run.activities) == (REQUEST, {})
 
 
 async def test_large_requests_that_are_approved_together_start_in_separate_workflow_tasks(run):

@@ -25,6 +25,7 @@ from rescind._core.protocol._report import PendingApproval
 from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._system_workflows import UndoSagaInput
 from rescind._core.saga._approvals import count_required_approvers
+from rescind._core.saga._options import SagaOptions
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._ui_details import current_live_details
 from tests.rescind import toy_world as toy
@@ -81,7 +82,7 @@ async def test_workflow_keeps_its_own_update_handler_and_cannot_ask(run, name):
 
 async def test_request_describes_the_step_and_the_report_shows_the_ledgers_answer(run):
     context, approvals, record = open_saga()
-    context.reference = "17"
+    context.options = SagaOptions(reference="17")
     record.reversal = UndoSpec(
         compensate=None, settle="", start_to_close=1, first_wait=1, longest_wait=1, sensitive=("text",)
     )
@@ -255,7 +256,7 @@ async def test_wait_sets_only_registered_search_attributes(run, searchable, show
 async def test_search_attributes_stay_until_the_last_wait_ends(run, second):
     context, approvals, record = open_saga("a")
     other = (
-        (approvals, context.make_record("fax", "shop.fax", "fax"))
+        (approvals, context.steps.make_record("fax", "shop.fax", "fax"))
         if second == "fax#1"
         else open_saga("b")[1:]
     )
@@ -274,7 +275,7 @@ async def test_search_attributes_stay_until_the_last_wait_ends(run, second):
 async def test_step_can_be_approved_if_another_ended_while_it_was_asking(run):
     context, approvals, record = open_saga()
     await ask(run, approvals, record)
-    await ask(run, approvals, context.make_record("fax", "shop.fax", "fax"))
+    await ask(run, approvals, context.steps.make_record("fax", "shop.fax", "fax"))
     await run.end("mail#1/ask", status("granted"))
     await run.end("fax#1/ask", status())
     await run.update("approve", step="fax#1")
@@ -399,7 +400,8 @@ async def test_step_that_was_given_up_before_it_failed_asks_no_operator(run, cau
         await approvals.wait_after_failure(record, risk=Risk.HIGH, approvers=0, watch=asyncio.Future)
 
     step = await run.start(fail_late())
-    context.withdrawn_steps = {"mail#1"} if cause == "saga.undo" else set()
+    if cause == "saga.undo":
+        context.rollbacks.withdraw_step("mail#1")
     await run.cancel(run.activities["mail#1"].result if cause == "saga.undo" else step)
     assert list(run.activities) == ["mail#1/withdraw"]
 

@@ -38,8 +38,8 @@ def open_saga(key="", undo=None):
     context = SagaContext(key=key)
     approvals = ApprovalCoordinator(context, HOUR, undo)
     approvals.register_update_handlers()
-    context.records.append(context.make_record("mail", "shop.mail", "mail", request={"text": "new"}))
-    return context, approvals, context.records[0]
+    context.steps.push(context.steps.make_record("mail", "shop.mail", "mail", request={"text": "new"}))
+    return context, approvals, context.steps.records[0]
 
 
 class Run:

@@ -98,7 +98,7 @@ async def test_step_is_undone_where_it_ran_or_escalated(in_workflow, before, ans
     async def check():
         saga, replies, record = Saga(), Replies(*answers), make_record(before)
         saga._context = make_context(record)
-        saga._context.set_step_placement(record.step, "bank", Priority(1))
+        saga._context.steps.set_placement(record.step, "bank", Priority(1))
         error = await replies.run(undo_in_reverse(saga._context, [record], whole=True))
         assert (record.state, error is not None) == (after, TAKEN_OVER in answers)
         own = [

@@ -16,8 +16,10 @@ from rescind._core.protocol._payloads import OutstandingEffect, UndoOrder, build
 from rescind._core.saga import _exit, _preconditions, _unwind
 from rescind._core.saga._block import SagaBlock, is_retryable
 from rescind._core.saga._concurrency import limit_concurrent_steps
+from rescind._core.saga._options import SagaOptions
 from rescind._core.saga._phase import SagaProgress
 from rescind._core.saga._registry import ensure_registry, owns_saga
+from rescind._core.saga._rollback_state import SavepointScope
 from rescind._core.saga._scheduling import make_activity_error
 from rescind._core.saga._state import SagaContext
 from rescind._core.saga._step import needs_undo, read_failed_attempt
@@ -34,13 +36,12 @@ def make_record(state: str = "applied", step: str = "a#1", **fields: Any) -> Rec
     return Record(step=step, state=RecordState(state), **defaults | fields)
 
 
-def make_context(*records: Record, earlier: SagaCheckpoint | None = None, **attributes: Any) -> SagaContext:
+def make_context(*records: Record, earlier: SagaCheckpoint | None = None, **options: Any) -> SagaContext:
     """Return the context of an entered saga with these steps. Call it in a workflow."""
-    context = SagaContext(earlier=earlier)
-    context.records += records
-    context._numbers.update(record.step.partition("#")[0] for record in records)
+    context = SagaContext(earlier=earlier, options=SagaOptions(**options))
+    context.steps.push_all(records)
+    context.steps._numbers.update(record.step.partition("#")[0] for record in records)
     context.progress.enter_block()
-    vars(context).update(attributes)
     return context
 
 
@@ -96,6 +97,12 @@ def with_abandoned_step(state: str) -> SagaContext:
     return context
 
 
+def with_open_savepoint() -> SagaContext:
+    context = make_context()
+    context.rollbacks.open_savepoint(SavepointScope(context.saga))
+    return context
+
+
 def with_progress(advance: Callable[[SagaProgress], None]) -> SagaContext:
     context = make_context()
     advance(context.progress)
@@ -116,7 +123,7 @@ BLOCKERS: dict[str, tuple[Callable[[], SagaContext], set[str]]] = {
     "throttled step": (throttled, {"commit", "continue"}),
     "abandoned step": (lambda: with_abandoned_step("applied"), {"continue"}),
     "abandoned step without an effect": (lambda: with_abandoned_step("absent"), set()),
-    "open savepoint": (lambda: make_context(open_savepoints=[object()]), {"commit", "continue"}),
+    "open savepoint": (with_open_savepoint, {"commit", "continue"}),
     "committed": (
         lambda: with_progress(lambda progress: progress.commit(is_final=False)),
         {"step", "continue"},
@@ -169,8 +176,8 @@ async def test_steps_continue_the_numbers_and_positions_of_earlier_runs(in_workf
         context = make_context(earlier=SagaCheckpoint(steps=2, numbers={"a": 2}, under=under))
         context.make_read_only_ref("a", "t")
         for name in "ab":
-            context.records.append(context.make_record(name, "t", "s"))
-        return [(ref.key, ref.seq, ref.epoch) for ref in map(context.make_step_ref, context.records)]
+            context.steps.push(context.steps.make_record(name, "t", "s"))
+        return [(ref.key, ref.seq, ref.epoch) for ref in map(context.make_step_ref, context.steps.records)]
 
     assert await in_workflow(add_steps) == [
         ("root/run/Child#2/a#4", (4, 3), 3),
@@ -233,7 +240,9 @@ async def test_report_keeps_the_grades_of_earlier_runs(in_workflow: InWorkflow) 
         lambda: make_context(record, earlier=SagaCheckpoint(grades=(Grade.UNVERIFIED,)))
     )
     assert (
-        set(context.list_grades()) == set(context.make_checkpoint().grades) == {Grade.EXACT, Grade.UNVERIFIED}
+        set(context.steps.list_grades())
+        == set(context.make_checkpoint().grades)
+        == {Grade.EXACT, Grade.UNVERIFIED}
     )
 
 
@@ -244,7 +253,7 @@ async def test_ledger_overrules_the_records_when_an_unwind_begins(in_workflow: I
     context = await in_workflow(lambda: make_context(*records))
     effect = {"seq": (1,), "tool": "t", "state": RecordState.APPLIED, "changed": True, "reversal": None}
     _unwind._merge_outstanding_effects(context, [OutstandingEffect(step=f"{n}#1", **effect) for n in "abz"])
-    assert {each.step: (each.state, each.changed) for each in context.records} == {
+    assert {each.step: (each.state, each.changed) for each in context.steps.records} == {
         **dict.fromkeys(("a#1", "b#1", "d#1", "z#1"), ("applied", True)),
         "c#1": ("undone", False),
     }
@@ -252,7 +261,9 @@ async def test_ledger_overrules_the_records_when_an_unwind_begins(in_workflow: I
 
 async def test_compensations_learn_why_they_run_without_the_secrets(in_workflow: InWorkflow) -> None:
     def describe(error: BaseException) -> tuple[str, str | None, bool]:
-        reason = _unwind.describe_undo_reason(make_context(read_only_secrets={"hunter2-secret"}), error)
+        context = make_context()
+        context.steps.add_read_only_secrets({"hunter2-secret"})
+        reason = _unwind.describe_undo_reason(context, error)
         return reason.kind, reason.step, "hunter2" in reason.message
 
     errors = [
@@ -304,7 +315,7 @@ async def test_only_running_steps_count_as_concurrent(in_workflow: InWorkflow) -
         pass
     with context.mark_running(running), context.mark_running(new):
         assert context.list_concurrent_steps(new) == ("b#1",)
-        context.parallel_undo = False
+        context.options = SagaOptions(parallel_undo=False)
         assert context.list_concurrent_steps(new) is None
     assert len(limit_concurrent_steps(map(str, range(99)))) == 31
     assert limit_concurrent_steps(["a", "x" * 1_000, "b"]) == ("a",)
@@ -319,7 +330,7 @@ async def test_undo_workflows_report_replaces_the_records(in_workflow: InWorkflo
         )
         undone = make_context(make_record("undone", "a#1"), make_record("stuck", "b#1"))
         _apply_undo_report(context, undone.build_report(Outcome.INCOMPLETE))
-        return {record.step: record.state for record in context.records}
+        return {record.step: record.state for record in context.steps.records}
 
     assert await in_workflow(apply) == {"a#1": "undone", "b#1": "stuck", "c#1": "in_doubt"}
 
