@@ -129,7 +129,7 @@ async def _admit(context: SagaContext, model_call: ModelCall, call: _AdmittedCal
             for tool, request in each.writes
         )
         _, name, arguments = call.key
-        model_call.question_repeat(context, name, arguments, next(filter(None, steps), None))
+        model_call.reject_unconfirmed_repeat(context, name, arguments, next(filter(None, steps), None))
     except BaseException:
         call.has_ended = True
         raise

@@ -304,9 +304,11 @@ class ModelCall:
             if tool.allow_repeats
             else context.model_writes.find_equal_step(context.steps.records, tool, request)
         )
-        self.question_repeat(context, tool.name, request, step)
+        self.reject_unconfirmed_repeat(context, tool.name, request, step)
 
-    def question_repeat(self, context: SagaContext, tool: str, request: JsonValue, step: str | None) -> None:
+    def reject_unconfirmed_repeat(
+        self, context: SagaContext, tool: str, request: JsonValue, step: str | None
+    ) -> None:
         """Raise `SagaRefused` if an equal call has made `step`, unless the model has read such a refusal."""
         is_meant = self._use_refusal(context, tool, request)
         if not record_refusal("repeat", is_refused=step is not None and not is_meant):

@@ -207,7 +207,7 @@ async def undo_abandoned_steps(context: SagaContext, *, patch: Patch) -> None:
         steps = "; ".join(f"{record.step} {_format_unresolved_state(record)}" for record in unresolved)
         context.progress.reject_further_steps(
             f"a failed or cancelled step took effect and could not be undone: {steps}. An operator must resolve it"
-            + ("" if context.standing_pivot else "; the other steps are undone when the saga block exits")
+            + ("" if context.outstanding_pivot else "; the other steps are undone when the saga block exits")
         )
     raise_if_cancelled()
 

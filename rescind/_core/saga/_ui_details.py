@@ -79,7 +79,7 @@ def render_step_table(
     """Render a headline and the newest steps as Markdown lines. Other steps are only counted.
 
     Args:
-        headline: What the saga is doing. It is replaced if a shown step waits for approval or needs an operator.
+        headline: What the saga is doing. It is replaced if a listed step waits for approval or needs an operator.
         records: This run's steps, oldest first.
         unlisted: The counts of the steps that have no record in this run.
         key: The saga's key, if it has one.
@@ -87,10 +87,10 @@ def render_step_table(
         pivot: The pivot step, if the saga is past it.
         saga: The saga's ID, for the command that the table suggests.
     """
-    shown = records[-_MAX_TABLE_ROWS:]
+    listed = records[-_MAX_TABLE_ROWS:]
     # A step waits for approval before it begins. One that waits although it is settled has failed past the pivot.
-    waiting = [record.step for record in shown if record.waits and not record.settled]
-    undecided = [record for record in shown if pivot and needs_operator(record)]
+    waiting = [record.step for record in listed if record.waits and not record.settled]
+    undecided = [record for record in listed if pivot and needs_operator(record)]
     if undecided:
         headline = f"{SagaStatus.NEEDS_A_PERSON.label}: {', '.join(record.step for record in undecided)}"
     elif waiting:
@@ -104,12 +104,12 @@ def render_step_table(
         headline = f"saga {key}: {headline}"
     lines = [f"**{escape_markdown(headline)}**", ""]
     steps = unlisted.steps + len(records)
-    if steps > len(shown):
+    if steps > len(listed):
         outstanding = unlisted.standing + sum(not has_no_outstanding_effect(record) for record in records)
-        lines += [f"{steps} steps, {outstanding} in effect; the newest {len(shown)}:", ""]
+        lines += [f"{steps} steps, {outstanding} in effect; the newest {len(listed)}:", ""]
     lines += ["| step | state | details |", "|---|---|---|"]
-    lines += [_render_step_row(record) for record in shown]
-    for record in shown:
+    lines += [_render_step_row(record) for record in listed]
+    for record in listed:
         if record.waits and not record.settled:
             qualified_step = f"{key}~{record.step}" if key else record.step
             lines += _render_approval_request(record, record.waits, qualified_step)
