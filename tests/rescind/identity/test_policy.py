@@ -127,6 +127,18 @@ def test_policy_from_the_environment(tmp_path: Path, monkeypatch: pytest.MonkeyP
     policy.require_permission(policy.find_operator("zoë"), ["any.tool"])
 
 
+def test_digest_is_that_of_the_last_release() -> None:
+    """With another digest, an upgrade would discard every approval that still needs a second person."""
+    policy = OperatorPolicy.model_validate(
+        {
+            "login": {"issuer": "https://login.example.com", "client_id": "rescind"},
+            "people": {"anna@example.com": {"groups": ["finance"]}},
+            "rules": [{"tools": "payments.*", "groups": ["finance"]}],
+        }
+    )
+    assert policy.digest == "1eb11cace9bb4cc3"
+
+
 @pytest.mark.ci
 def test_tool_without_a_rule(people: People) -> None:
     """Permission is needed for every tool, and no operator has it for a tool that no rule matches."""
