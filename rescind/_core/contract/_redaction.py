@@ -89,7 +89,10 @@ def mask_quoted_passwords(text: str) -> str:
 
 
 def has_redaction_marker(text: str) -> bool:
-    """Return whether the text contains what could be a placeholder for a secret."""
+    """Return whether the text contains what could be a placeholder for a secret.
+
+    A replan uses this in workflow code to choose the text of an approval digest, so another answer can break a replay.
+    """
     # A variable's name in brackets, but not `[1]` or `list[str]`. Any variable can hold the password of a URL.
     return re.search(r"\[[\w.-]*[A-Z_][\w.]*\]|:\[[\w.-]+\]@", text) is not None
 

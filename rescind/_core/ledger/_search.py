@@ -95,7 +95,7 @@ class UnresolvedCount:
 
 
 class SagaSearch:
-    """Searches the ledger for the commands and the console."""
+    """Searches the ledger for the commands, the console and the facts in alerts."""
 
     def __init__(self, ledger: LedgerConnection) -> None:
         self._call = ledger._call_for_value  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]  # (same package)

@@ -1,4 +1,4 @@
-"""Combines a step's guidance with the commands for its saga, for the command line, the console and the Web UI."""
+"""Combines a step's guidance with the commands for its saga, for alerts and for every view of the step."""
 
 from typing import NamedTuple
 

@@ -54,7 +54,7 @@ class RunCall:
     Attributes:
         name: The type of the activity or child, `<service>/<operation>`, or "the signal <name>".
         task: The event that ended the workflow task in which the call began.
-        end: The event that ended the call, or infinity if the run has not seen its end.
+        end: The event that ended the call, or infinity if the run has not seen its end. A signal ends where it begins.
         saga: The saga to which the call belongs, or an empty string.
         step: The step to which the call belongs, or an empty string.
         child: The workflow ID, if the call is a child workflow.

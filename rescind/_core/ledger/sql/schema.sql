@@ -1,5 +1,5 @@
 -- The current tables, triggers and views. The script is repeatable, so an upgrade creates what is missing.
--- indexes.sql has the indexes.
+-- indexes.sql has most indexes.
 --
 -- A change to an existing table also needs a file in migrations/, listed in `_MIGRATIONS` of _install.py. A new column
 -- goes last. In these tables it needs more:
@@ -260,7 +260,8 @@ create table if not exists worker_route (
     primary key (namespace, id)
 );
 
--- Sagas that the sweeper last found unable to make progress. The rows are derived, so they are not journaled.
+-- Sagas that cannot make progress, as the sweeper last found them. The rows are not journaled. `stop_saga` also writes
+-- the kind `unfinished`, from which `has_stopped` decides what an operator may confirm.
 create table if not exists stall (
     saga    text collate "C" primary key references saga on delete cascade,
     since   timestamptz not null default clock_timestamp(),

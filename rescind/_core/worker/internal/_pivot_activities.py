@@ -49,6 +49,7 @@ def create_pivot_activities(runtime: WorkerRuntime) -> Sequence[Any]:
 
     @activity.defn(name=AWAIT_DECISION_ACTIVITY.name)
     async def await_decision(params: AwaitDecisionInput) -> None:
+        # `_wakeups.py` can complete this activity without running it, so it must never return a result.
         with fail_on_takeover(IllegalTransition):
             is_undecided = await runtime.ledger.is_undecided(runtime.effect_address(params))
         if is_undecided:
