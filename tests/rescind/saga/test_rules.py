@@ -9,7 +9,17 @@ import pytest
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ApplicationError, RetryState
 
-from rescind import Grade, Outcome, Record, RecordState, Restoration, SagaRefused, SagaTakenOver, StepFailed
+from rescind import (
+    Grade,
+    Outcome,
+    Record,
+    RecordState,
+    Restoration,
+    Saga,
+    SagaRefused,
+    SagaTakenOver,
+    StepFailed,
+)
 from rescind._core.approvals._decisions import NOT_APPROVED
 from rescind._core.protocol._checkpoint import ChildSagaPosition, SagaCheckpoint
 from rescind._core.protocol._payloads import OutstandingEffect, UndoOrder, build_undo_spec
@@ -374,3 +384,8 @@ async def test_run_owns_a_saga_only_while_it_will_still_end_it(in_workflow: InWo
         assert not owns_saga(saga)
 
     await in_workflow(check)
+
+
+def test_text_does_not_turn_on_parallel_undo() -> None:
+    with pytest.raises(TypeError, match="parallel_undo"):
+        Saga(parallel_undo="false")
