@@ -185,7 +185,7 @@ async def test_unchanged_request_is_decided_without_naming_its_digest(any_worker
     assert (status.state, status.refused, status.author, status.has_changed) == (state, None, cleo, False)
     assert status.digest == OLD.digest or verdict == "reject"
     assert ledger.votes == [
-        {"digest": stored, "verdict": verdict, "who": cleo, "note": "seen", "word": "update"}
+        {"digest": stored, "verdict": verdict, "who": cleo, "note": "seen", "decision_id": "update"}
     ]
     assert ([each["digest"] for each in ledger.requests], any_worker.announced) == ([stored], [])
 

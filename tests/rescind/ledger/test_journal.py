@@ -92,7 +92,7 @@ async def test_administrator_can_add_and_drop_a_column(server: Server, is_added_
         for step, change in (("a", "add column tenant text"), ("b", "drop column tenant")):
             connection.execute(f"alter table saga {change}; alter table effect {change}".encode())
             if is_added_first and step == "a":
-                connection.execute(files("rescind._core.ledger").joinpath("journal.sql").read_bytes())
+                connection.execute(files("rescind._core.ledger").joinpath("sql/journal.sql").read_bytes())
             async with Ledger(dsn, connections=1) as ledger:
                 at = EffectAddress(f"namespace/{step}/run", 0, f"{step}/run/a", (1,))
                 await undone(ledger, at)
