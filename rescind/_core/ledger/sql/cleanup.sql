@@ -12,7 +12,7 @@ declare
         'refuse_change', 'refuse_left', 'refused', 'reopened', 'sibling_in_doubt', 'start_unwind', 'store_gate',
         'undo_busy', 'undo_question', 'use_gate', 'word_taken', 'words_on', 'grant_access', 'refresh_grants',
         'resolved_state', 'describe_unresolved', 'find_step_blocker', 'list_open_effects', 'restarted_sagas',
-        'workflow_effects', 'write_effect', 'write_shared_effect', 'open_tools'];
+        'workflow_effects', 'write_effect', 'write_shared_effect'];
     deadline timestamptz := clock_timestamp() + interval '10 seconds';  -- a worker's default limit for one call
     earlier text[];
     signature regprocedure;

@@ -18,6 +18,7 @@ drop function if exists
     resolve(text, int, text, text, text, text, jsonb, text, jsonb),
     decide(text, int, text, text, text, text, text, text),
     list_sagas(text, int),
+    open_tools(text),
     settle(text, int, text, text, jsonb, text),
     part(text, int, int[]),
     open_unwind(text, int, int, text[]),
