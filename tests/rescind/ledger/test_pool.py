@@ -159,16 +159,18 @@ async def start_faulty_proxy(server: Server, reached: asyncio.Event, *, ends: bo
     async def pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         back, out = await asyncio.open_connection("127.0.0.1", server.port)
         answers = asyncio.ensure_future(copy(back, writer))
-        while sent := await reader.read(65536):
-            if b"statement_timeout" in sent:
-                reached.set()
-                if not ends:
-                    await reader.read()
-                break
-            out.write(sent)
-        answers.cancel()
-        for each in (out, writer):
-            each.transport.abort()
+        try:
+            while sent := await reader.read(65536):
+                if b"statement_timeout" in sent:
+                    reached.set()
+                    if not ends:
+                        await reader.read()
+                    break
+                out.write(sent)
+        finally:  # a client that closes with unread answers resets the connection
+            answers.cancel()
+            for each in (out, writer):
+                each.transport.abort()
 
     return await asyncio.start_server(pass_on, "127.0.0.1")
 
