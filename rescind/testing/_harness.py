@@ -492,6 +492,8 @@ class StepHarness:
             state = start_activity_state()
             state.can_be_late = False
             state.follows_hidden_undo = self._has_undo_crashed
+            if isinstance(argument, UndoInput):  # a worker's interceptor does this, also before a settling
+                state.origin = await self.runtime.fetch_origin(argument)
             resource_scope.set(self._scope)
             fault_injector.set(self._wrap_write)
             return await self._create_environment(number).run(function, argument)

@@ -164,6 +164,7 @@ async def test_lookup_that_reports_a_pending_effect_as_partial_passes(test_ledge
     assert await find_failures(PendingClub(), test_ledger) == {}
 
 
+@pytest.mark.ci
 async def test_tool_that_names_its_system_escalates_at_another_instance(test_ledger: str) -> None:
     club = RegionalClub()
     tool = club.declare(system=lambda _: club.region)
