@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from datetime import timedelta
 from enum import StrEnum
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Literal, Self, TypedDict, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, Self, TypedDict, TypeVar, Unpack, cast, overload
 from weakref import WeakValueDictionary
 
 from pydantic import AliasChoices, BaseModel, Field, ValidationError, model_validator
@@ -149,8 +149,14 @@ class Risk(StrEnum):
     CRITICAL = "critical"
 
 
-class Tool[RequestT: Request, ToolResultT: Result](
+# These are invariant. With type parameters, pyright infers covariance and accepts a step with another tool's request.
+RequestT = TypeVar("RequestT", bound=Request)
+ToolResultT = TypeVar("ToolResultT", bound=Result)
+
+
+class Tool(
     _AliasedModel,
+    Generic[RequestT, ToolResultT],  # noqa: UP046
     frozen=True,  # pyright ignores `frozen` in model_config
     extra="forbid",
     arbitrary_types_allowed=True,
