@@ -210,8 +210,8 @@ async def test_views_agree_on_a_step_that_was_not_approved(
         assert (step.tool, step.state, step.error, step.compensation) == expected
 
 
-async def run_order(*, fails: bool, key: str = "order", item: Item | None = None) -> None:
-    async with Saga(key=key) as saga:
+async def run_order(*, fails: bool, key: str = "order", item: Item | None = None, **options: Any) -> None:
+    async with Saga(key=key, **options) as saga:
         await (saga.step(CREATE, item) if item else charge())
         await (fail() if fails else saga.commit())
 
@@ -244,7 +244,7 @@ RETRIES = {
     "another key": (retried(undone(key="other")), Outcome.INCOMPLETE, Outcome.COMPLETED),
     "undone twice": (retried(undone(), undone()), Outcome.UNDONE, Outcome.UNDONE),
     "committed first": (
-        retried(lambda: run_order(fails=False), undone()),
+        retried(lambda: run_order(fails=False), undone(once=False)),
         Outcome.INCOMPLETE,
         Outcome.INCOMPLETE,
     ),
@@ -292,7 +292,7 @@ async def test_retry_does_not_hide_an_attempt_that_timed_out_with_an_effect(app:
             await workflow.wait_condition(lambda: False)
 
     async def second() -> None:
-        async with Saga(key="order") as saga:
+        async with Saga(key="order", once=False) as saga:  # by default it would wait for the first one's undo
             await saga.commit()
 
     (bank := Bank()).declare()
