@@ -159,6 +159,9 @@ class UndoSagaWorkflow:
     The workflow returns the report once all requested steps are undone, even if they already were. It fails with
     `UndoIncomplete` if an effect remains, `UndoRefused` if the undo never started, and `SagaTakenOver` if another
     workflow claims the saga. Cancellation takes effect only while it waits for approval.
+
+    An effect that an operator had already waived, or resolved against its lookup, stays without a failure. The returned
+    report is then not `is_fully_undone`.
     """
 
     def __init__(self) -> None:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 import pytest
 from temporalio import activity
-from temporalio.client import WorkflowFailureError, WorkflowUpdateFailedError
+from temporalio.client import WorkflowUpdateFailedError
 
 from rescind import Retries, idempotency_key, undoable
 from rescind._core.alerts._models import format_saga_path
@@ -184,10 +184,10 @@ async def test_undo_of_the_whole_saga_does_not_repeat_a_disputed_manual_refund(
     await case.run("undo", "--yes", code=3)
     saga = f"{case.handle.id}/{case.handle.first_execution_run_id}"
     request = UndoSagaInput(saga=saga, who="shop", why="cancelled again", committed=True)
-    with pytest.raises(WorkflowFailureError) as failure:
-        await (await start_undo(case.views.app.client, request)).result()
+    report = await (await start_undo(case.views.app.client, request, join=False)).result()
 
-    assert (failure.value.cause.type, REFUNDS[order], await is_listed(case)) == ("UndoIncomplete", 0, True)
+    assert (report.is_fully_undone, report.status) == (False, SagaStatus.NOT_CLEAN)
+    assert (REFUNDS[order], await is_listed(case)) == (0, True)
 
 
 async def start_half_refunded_order(case: Case) -> str:

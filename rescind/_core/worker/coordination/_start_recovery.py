@@ -70,6 +70,8 @@ async def start_undo(
 ) -> WorkflowHandle[object, SagaReport]:
     """Start the workflow that undoes a saga. Only one runs per saga at a time.
 
+    Check `is_fully_undone` of the workflow's result, because a step that an operator has closed may remain.
+
     Args:
         client: A client for the saga's namespace.
         order: The saga and steps to undo.
