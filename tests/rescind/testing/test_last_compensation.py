@@ -30,7 +30,9 @@ async def refund_toll_without_key(car: str) -> None:
     BOOKS[car][uuid.uuid4().hex] = -5
 
 
-undoable(charge_toll, undo=refund_toll, idempotent=True, rejected=NON_RETRYABLE, creates=True)
+undoable(
+    charge_toll, undo=refund_toll, idempotent=True, undo_idempotent=True, rejected=NON_RETRYABLE, creates=True
+)
 
 
 @workflow.defn(sandboxed=False)
