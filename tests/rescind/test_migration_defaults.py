@@ -1,5 +1,6 @@
 """A migration's undo drops no value that a default has generated since, and claims no more than it has tested."""
 
+import json
 from contextlib import nullcontext
 
 import pytest
@@ -19,16 +20,24 @@ __all__ = ["database", "server"]
         ("uuid DEFAULT gen_random_uuid()", "INSERT INTO t VALUES (3)", True),
         ("timestamptz DEFAULT now()", "INSERT INTO t VALUES (3, '2031-05-01')", True),
         ("uuid DEFAULT gen_random_uuid()", "DELETE FROM t WHERE id = 2", False),
+        ("timestamptz DEFAULT now()", "INSERT INTO t VALUES (3)", True),
+        ("timestamptz DEFAULT now()", "UPDATE t SET added = '2031-05-01' WHERE id = 1", True),
+        ("timestamptz DEFAULT now()", "UPDATE t SET id = id", False),
         ("int DEFAULT 7", "INSERT INTO t VALUES (3)", False),
     ],
 )
+@pytest.mark.parametrize("has_checksums", [True, False])
 async def test_generated_value_of_a_later_row_is_a_conflict(
-    database: str, column: str, later: str, is_conflict: bool
+    database: str, column: str, later: str, is_conflict: bool, has_checksums: bool
 ) -> None:
     run(database, "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1), (2)")
     up, down = f"ALTER TABLE t ADD added {column}", "ALTER TABLE t DROP added"
     call = Call(request=Migrate(database="app", name="m", up=up, down=down), key="k", undo_key="k-undo")
     receipt = Receipt(call=call, result=await migrate(call))
+    if not has_checksums:  # as 0.1.0 migrated
+        marker, view = json.dumps({"name": "m", "touched": {}}), 'VIEW rescind_marks."k"'
+        run(database, f"{down}; DROP {view}")
+        run(database, f"{up}; CREATE {view} AS SELECT 1; COMMENT ON {view} IS '{marker}'")
     run(database, later)
 
     with pytest.raises(Conflict) if is_conflict else nullcontext():

@@ -30,6 +30,13 @@ from rescind.tools.postgres._table_diff import WHOLE_ROWS, TableDiff, diff_table
 from rescind.tools.postgres._transaction import Cursor, fetch_one
 from rescind.tools.postgres._undo_migration import grade_restoration
 
+# A new column with a volatile default, such as `gen_random_uuid()`, rewrites each row in the migration's transaction.
+# A stable one, such as `now()`, rewrites nothing, and PostgreSQL keeps the existing rows' value in `attmissingval`.
+_HAS_LATER_VALUE = sql.SQL("""
+SELECT EXISTS (SELECT FROM ONLY {table} WHERE xmin::text <> {xmin} AND ARRAY[{column}]::text IS DISTINCT FROM (
+  SELECT attmissingval::text FROM pg_attribute WHERE attrelid = {oid} AND attnum = {number}))
+""")
+
 
 @dataclass(frozen=True, slots=True)
 class OldMigrationUndo:
@@ -96,6 +103,7 @@ class OldMigrationUndo:
         self, observer: Observer, current: Snapshot, defaults: dict[str, dict[str, list[int]]]
     ) -> Snapshot:
         own_before = await self._count_own_rows(observer.cursor, current)
+        generated = await self._find_own_generated_columns(observer.cursor, current)
         undone = await observer.run(self.down, current)
         own_after = await self._count_own_rows(observer.cursor, undone)
         created = {oid for oid, entry in self.migration.touched.items() if entry.made}
@@ -112,6 +120,7 @@ class OldMigrationUndo:
         own_deleted = {oid: count - own_after.get(oid, 0) for oid, count in own_before.items()}
         changes = await asyncio.to_thread(find_unexpected_changes, diffs, {})
         changes = [change for change in changes if not _deletes_only_own_rows(change, own_deleted)]
+        changes = [change for change in changes if not _drops_one_of(change, generated)]
         changes += [change for diff in diffs for change in self._find_dropped_originals(diff)]
         if lost := await find_irreversible_changes(observer, self.up, (current, undone), changes, []):
             raise Conflict(
@@ -154,6 +163,26 @@ class OldMigrationUndo:
                 counts[table.relation.oid] = count if count <= inserted else 0
         return counts
 
+    async def _find_own_generated_columns(self, cursor: Cursor, snapshot: Snapshot) -> set[tuple[int, str]]:
+        """Return the added columns, by table OID and name, whose default has generated no value since `up`."""
+        found: set[tuple[int, str]] = set()
+        for table in snapshot.tables:
+            added = self._own.values.get(table.relation.oid, {})
+            for column in table.columns:
+                is_generated = column.default is None and added.get(column.number) == 0
+                if not (table.is_scanned and is_generated):
+                    continue
+                query = _HAS_LATER_VALUE.format(
+                    table=table.relation.identifier,
+                    oid=table.relation.oid,
+                    column=sql.Identifier(column.name),
+                    number=column.number,
+                    xmin=self.transaction_id,
+                )
+                if not (await fetch_one(cursor, query))[0]:
+                    found.add((table.relation.oid, column.name))
+        return found
+
     async def _require_table_unchanged(self, cursor: Cursor, oid: int, recorded: Touched) -> None:
         definition = recorded.definition
         is_unchanged = (await read_table_definitions(cursor, oid, definition.digest)).get(oid) == definition
@@ -177,6 +206,11 @@ class OldMigrationUndo:
             f"{name} in {self.request.database!r} was changed after the migration {self.request.name!r}; `down` was "
             "not run. Revert that and retry, or undo the migration manually"
         )
+
+
+def _drops_one_of(change: UnexpectedChange, columns: set[tuple[int, str]]) -> bool:
+    is_dropped = change.column in change.diff.dropped
+    return is_dropped and (change.diff.source.relation.oid, change.column) in columns
 
 
 def _deletes_only_own_rows(change: UnexpectedChange, own_deleted: dict[int, int]) -> bool:
