@@ -21,9 +21,11 @@ fails there shows a change to stored data, so correct the code and not the case.
 
 import json
 import re
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cached_property
+from itertools import repeat
 from typing import Any, NamedTuple
 
 from pydantic import JsonValue
@@ -83,6 +85,11 @@ class CompletedCall:
     is_idempotent: bool | None
     is_own_undo: bool = False
 
+    @cached_property
+    def argument_values(self) -> set[_Scalar]:
+        """The numbers and non-empty strings in the arguments."""
+        return set(_list_values(self.arguments))
+
 
 class SharedEffect(NamedTuple):
     """The parts of a stored fingerprint, which is `prefix` followed by the hash of `text`.
@@ -135,9 +142,14 @@ def list_returned_ids(call: CompletedCall) -> list[_Scalar]:
     return _read_result(call).ids
 
 
+def find_generated_ids(call: CompletedCall) -> set[_Scalar]:
+    """Return those of the returned IDs that are not names, as `is_name` defines them."""
+    return {each for each in list_returned_ids(call) if not _is_made_of(each, call.argument_values)}
+
+
 def _read_result(call: CompletedCall) -> _ResultReading:
-    arguments = {value for _, value in _iter_scalars(call.arguments)}
-    new_values = [(field, value) for field, value in _iter_scalars(call.value) if value not in arguments]
+    arguments = call.argument_values
+    new_values = [(field, value) for field, value in _list_scalars(call.value) if value not in arguments]
     if not new_values:  # the author's `undo_args` need not run
         return _ResultReading(ids=[], undo_receives_new_value=False)
     undo_values = _collect_undo_values(call)
@@ -204,7 +216,7 @@ def _collect_undo_values(call: CompletedCall) -> set[_Scalar]:
     if call.derive_undo_arguments:
         with suppress(Exception):  # the undo reports an error in `undo_args`
             arguments = to_jsonable_python(call.derive_undo_arguments(), serialize_unknown=True)
-            return {value for _, value in _iter_scalars(arguments)}
+            return set(_list_values(arguments))
     return set()
 
 
@@ -218,11 +230,15 @@ def is_name(identifier: JsonValue, arguments: JsonValue) -> bool:
     reaches the fact `new_name`: a name can be used again for a new effect, whereas an equal generated ID means the same
     effect.
     """
-    values = [value for _, value in _iter_scalars(arguments)]
-    if any(str(identifier).endswith(f"/{value}") for value in values):  # `groups/7/members/42`
+    return _is_made_of(identifier, _list_values(arguments))
+
+
+def _is_made_of(identifier: JsonValue, argument_values: Iterable[_Scalar]) -> bool:
+    texts = set(map(str, argument_values))
+    if str(identifier).endswith(tuple(map("/{}".format, texts))):  # `groups/7/members/42`
         return True
-    words = _split_words(identifier)
-    argument_words = set(_split_words(arguments))
+    words = _split_words(*map(str, _list_values(identifier)))
+    argument_words = set(_split_words(*texts))
     if argument_words.issuperset(words):  # `7:42`
         return True
 
@@ -231,12 +247,14 @@ def is_name(identifier: JsonValue, arguments: JsonValue) -> bool:
     for position, word in enumerate(words):
         if word not in argument_words and _SERIAL.fullmatch(word):
             tail_start = position + 1
+    if argument_words.isdisjoint(words[tail_start:]):  # saves a pass over a large request
+        return False
     tail = _join_words(words[tail_start:])
-    return any(_join_words(_split_words(value)) in tail for value in values if _LETTER.search(str(value)))
+    return any(_join_words(_split_words(text)) in tail for text in filter(_LETTER.search, texts))
 
 
-def _split_words(value: JsonValue) -> list[str]:
-    return [word for _, each in _iter_scalars(value) for word in _WORD.findall(str(each).lower())]
+def _split_words(*texts: str) -> list[str]:
+    return _WORD.findall(" ".join(texts).lower())
 
 
 def _join_words(words: Sequence[str]) -> str:
@@ -244,16 +262,26 @@ def _join_words(words: Sequence[str]) -> str:
     return f" {' '.join(words)} "
 
 
-def _iter_scalars(value: JsonValue, field: str = "") -> Iterator[tuple[str, _Scalar]]:
-    """Yield the numbers and non-empty strings in a value, each with the name of its innermost field."""
-    if isinstance(value, dict):
-        for name, item in value.items():
-            yield from _iter_scalars(item, name)
-    elif isinstance(value, list):
-        for item in value:
-            yield from _iter_scalars(item, field)
-    elif value is not None and value != "" and not isinstance(value, bool):
-        yield field, value
+def _list_values(value: JsonValue) -> list[_Scalar]:
+    return [scalar for _, scalar in _list_scalars(value)]
+
+
+def _list_scalars(value: JsonValue) -> list[tuple[str, _Scalar]]:
+    """Return the numbers and non-empty strings in a value, each with the name of its innermost field."""
+    pending = [("", value)]
+    scalars = list[tuple[str, _Scalar]]()
+    while pending:
+        field, item = pending.pop()
+        match item:
+            case "" | None | True | False:
+                pass
+            case str() | int() | float():
+                scalars.append((field, item))
+            case dict():
+                pending += reversed(item.items())
+            case list():
+                pending += zip(repeat(field), reversed(item))
+    return scalars
 
 
 # Requests: which record did a `SetFields` tool change?

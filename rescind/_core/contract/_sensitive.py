@@ -97,7 +97,7 @@ def find_names_in_values(parameters: Sequence[str], values: Sequence[object]) ->
 
 
 def _list_members(value: object, outer_names: tuple[str, ...]) -> list[tuple[tuple[str, ...], object]]:
-    """Return each member with the JSON names of the field that holds it."""
+    """Return each member with the JSON names of the field that holds it. Scalars may be left out."""
     match value:  # Temporal's sandbox replaces `isinstance` with a much slower Python function
         case RootModel():
             return [(outer_names, cast("RootModel[object]", value).root)]
@@ -105,8 +105,12 @@ def _list_members(value: object, outer_names: tuple[str, ...]) -> list[tuple[tup
             fields = type(value).model_fields
             members = {**vars(value), **(value.model_extra or {})}
             return [(_list_aliases(name, fields.get(name)), member) for name, member in members.items()]
-        case _ if dataclasses.is_dataclass(value):
-            return [((field.name,), getattr(value, field.name, None)) for field in dataclasses.fields(value)]
+        case _ if hasattr(type(value), "__dataclass_fields__"):
+            return [
+                ((field.name,), member)
+                for field in dataclasses.fields(cast("Any", value))
+                if type(member := getattr(value, field.name, None)) not in _SCALARS
+            ]
         case Mapping():
             return [((str(key),), member) for key, member in cast("Mapping[object, object]", value).items()]
         case list() | tuple() | set() | frozenset() | deque():

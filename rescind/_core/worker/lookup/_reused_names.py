@@ -21,7 +21,7 @@ from typing import Any
 from pydantic import JsonValue
 from pydantic_core import to_jsonable_python
 
-from rescind._core.adapters._detection import is_name, list_returned_ids
+from rescind._core.adapters._detection import find_generated_ids, is_name
 from rescind._core.adapters._lookup import Baseline, parse_baseline
 from rescind._core.adapters._step_kind import get_step_kind, has_state
 from rescind._core.contract._models import Call, Receipt
@@ -165,7 +165,7 @@ def _is_keyless(found: Baseline) -> bool:
 def list_generated_ids(tool: AnyTool, receipt: Receipt[Any, Any]) -> set[object]:
     """Return the IDs in a call's result that do not follow from its arguments."""
     call = get_step_kind(tool).describe_call(receipt.call.request, receipt.result)
-    return {each for each in list_returned_ids(call) if not is_name(each, call.arguments)} if call else set()
+    return {*find_generated_ids(call)} if call else set()
 
 
 def _declares_name(tool: AnyTool, receipt: Receipt[Any, Any]) -> bool:
