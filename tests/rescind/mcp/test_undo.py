@@ -224,7 +224,7 @@ async def test_terminal_needs_the_same_variables(proxy_environment: dict[str, st
         refused = await run_rescind(proxy_environment | variables, "undo", change, "--yes")
         assert (refused.code, "KEYSTORE_DIR" in refused.err) == (4, True), refused
 
-    undone = await interrupt_undo(environment, ours, change)
+    undone = await interrupt_undo(environment, ours, change, "--yes")
     assert undone.code == 0, undone
     assert [(folder / "a").read_text() for folder in (ours, theirs)] == ["old", "new"]
 
