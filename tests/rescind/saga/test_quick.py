@@ -127,6 +127,18 @@ async def test_cancellation_during_quick_steps_arrives_before_a_point_of_no_retu
     assert world.log == ["make a", "unmake a"]
 
 
+async def test_cancellation_during_quick_steps_arrives_before_the_work_that_follows_the_block(
+    sagas: Sagas, world: World
+) -> None:
+    world.plan["make a"] = ["held"]
+    handle = await start(sagas, world, saga(step("a"), FINAL_COMMIT), ["log", "shipped"], **ONE_TASK)
+    await until_called(world, "make a")
+    await handle.cancel()
+    world.release("make a")
+    await sagas.cancelled(handle)
+    assert world.log == ["make a", "unmake a"]
+
+
 async def cancel_during_long_task(
     sagas: Sagas, world: World, monkeypatch: pytest.MonkeyPatch, script: Any
 ) -> Handle:
