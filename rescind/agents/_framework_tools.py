@@ -11,7 +11,7 @@ from typing import Any
 
 from pydantic import BaseModel, ConfigDict, PydanticUserError, TypeAdapter, create_model
 
-from rescind._core.adapters._signature import is_async
+from rescind._core.adapters._functions import is_async
 from rescind._core.contract._errors import ToolRefused
 
 _CONTEXT_TYPES = frozenset({"RunContext", "RunContextWrapper", "ToolContext"})

@@ -13,9 +13,11 @@ from typing import Any, Unpack
 from pydantic import ValidationError
 from temporalio import activity
 
+from rescind._core.adapters._activity_adapter import get_adapter
 from rescind._core.adapters._activity_context import wait_if_awaitable
-from rescind._core.adapters._declaration import OWN_UNDO_ATTRIBUTE, ErrorTypes, get_adapter
+from rescind._core.adapters._declaration import OWN_UNDO_ATTRIBUTE
 from rescind._core.adapters._declines import NON_RETRYABLE
+from rescind._core.adapters._error_types import ErrorTypes
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES, undoable
 from rescind._core.contract._errors import ToolRefused, format_validation_errors
 from rescind._core.contract._models import Repeat

@@ -15,8 +15,8 @@ import dis
 from collections.abc import Callable, Generator, Iterable
 from contextlib import contextmanager
 
+from rescind._core.adapters._functions import is_async
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
-from rescind._core.adapters._signature import is_async
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.saga._model_calls import ModelCall
 from rescind._core.saga._model_writes import record_refusal

@@ -17,8 +17,9 @@ from typing import Any, cast
 from pydantic import BaseModel, JsonValue, TypeAdapter
 from pydantic_core import from_json, to_json
 
-from rescind._core.adapters._declaration import get_adapter
-from rescind._core.adapters._signature import SNAPSHOT_KEY, is_async
+from rescind._core.adapters._activity_adapter import get_adapter
+from rescind._core.adapters._encoding import SNAPSHOT_KEY
+from rescind._core.adapters._functions import is_async
 from rescind._core.contract._errors import ToolRefused
 from rescind._core.contract._models import Absent, Applied, Unknown
 from rescind._core.contract._tool import AnyTool

@@ -21,10 +21,10 @@ from rescind._core.protocol._report import Record
 from rescind._core.protocol._states import RecordState
 from rescind._core.saga._model_calls import ModelResponse, ToolFunction, is_in_tool_function
 from rescind._core.saga._model_success import note_model_write
+from rescind._core.saga._partial_rollback import Mark
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._rollback_state import SavepointScope, get_savepoint_scope
 from rescind._core.saga._saga import get_saga_context, saga_of_this_workflow
-from rescind._core.saga._savepoint import Mark
 from rescind._core.saga._state import SagaContext, SagaExtension, step_listener
 from rescind.agents._deferred import DeferredCall, DeferredQueue, remove_calls
 from rescind.agents._errors import make_given_up

@@ -11,13 +11,8 @@ from typing import Any, cast
 from pydantic import BaseModel, JsonValue, ValidationError
 from pydantic_core import ErrorDetails, to_json
 
-from rescind._core.adapters._signature import (
-    build_declared_model,
-    decode_value,
-    get_field_types,
-    get_payload_converter,
-    has_worker_converter,
-)
+from rescind._core.adapters._encoding import decode_value, get_payload_converter, has_worker_converter
+from rescind._core.adapters._signature import build_declared_model, get_field_types
 from rescind._core.contract._models import NEW
 from rescind.parsing._error_messages import find_schemas_at
 from rescind.parsing._source_map import ValuePath

@@ -22,13 +22,8 @@ from typing import Any, NamedTuple, TypeAlias, cast
 from pydantic import BaseModel, JsonValue
 from pydantic_core import to_json
 
-from rescind._core.adapters._signature import (
-    build_declared_model,
-    decode_value,
-    get_field_types,
-    get_payload_converter,
-    has_worker_converter,
-)
+from rescind._core.adapters._encoding import decode_value, get_payload_converter, has_worker_converter
+from rescind._core.adapters._signature import build_declared_model, get_field_types
 from rescind._core.contract._errors import truncate_text
 from rescind.parsing._schema_walker import Schema
 from rescind.parsing._source_map import ValuePath

@@ -1,6 +1,6 @@
 """Names the statement of a declaration that a wrong external state shows to be false or missing."""
 
-from rescind._core.adapters._declaration import get_adapter
+from rescind._core.adapters._activity_adapter import get_adapter
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from rescind._core.adapters._step_kind import get_step_kind, has_state
 from rescind._core.contract._models import Repeat

@@ -207,7 +207,8 @@ async def check_idempotent_undo(trial: ToolCheckContext) -> str:
     await step.run_with_crash(CrashPoint.AFTER_UNDO, step.undo)
     await _wait_until_undo_settles(trial, step, before)
     after_first = await trial.snapshot()
-    message, advice = "the second undo made further changes", explain_repeated_undo(trial.tool)
+    message = "the second undo made further changes"
+    advice = explain_repeated_undo(trial.tool)
     if never_repeats_undo(trial.tool):
         await trial.try_undo_step(step)
         trial.require_same(after_first, await trial.snapshot(), message)

@@ -23,6 +23,7 @@ from temporalio.worker import (
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters import _declaration
+from rescind._core.adapters._activity_adapter import build_activity_tool
 from rescind._core.adapters._bytecode import may_call_idempotency_key
 from rescind._core.adapters._detection import list_returned_ids
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
@@ -31,7 +32,7 @@ from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.contract._tool import AnyTool, ToolOptions
 from rescind._core.ledger._values import resource_scope
 from rescind._core.plugin import _housekeeping, _plugin
-from rescind._core.worker.lookup._lookup import identify_effect
+from rescind._core.worker.lookup._fingerprints import identify_effect
 from rescind._core.worker.runtime._application_calls import WrapperInterceptor
 from rescind._temporal_compat import get_activity_name
 from rescind.evidence import Evidence, Refused
@@ -123,13 +124,13 @@ def _build_tool(name: str, bound: Mapping[str, Callable[..., Any]]) -> AnyTool:
 
     if declared.undo_name:  # a test of the successful path often registers no compensation
         bound = {declared.undo_name: refuse_undo, **bound}
-    tool = declared.build_tool(bound)
+    tool = build_activity_tool(declared, bound)
     # A mocked lookup decides for itself, and `undo_if_unsure` asks for the compensation after an error.
     if not declared.is_replaced_in(bound) or tool.lookup or tool.undo_if_unsure:
         return tool
     options = {key: value for key, value in declared.options.items() if key != "proves"}
     options["classify_error"] = _classify_mock_error
-    return replace(declared, options=cast("ToolOptions", options)).build_tool(bound)
+    return build_activity_tool(replace(declared, options=cast("ToolOptions", options)), bound)
 
 
 def _find_mocked_declaration(tool_name: str) -> Any:

@@ -22,7 +22,7 @@ from temporalio.converter import PayloadConverter
 from temporalio.exceptions import ApplicationError
 from temporalio.testing import ActivityEnvironment
 
-from rescind._core.adapters._declaration import get_adapter
+from rescind._core.adapters._activity_adapter import get_adapter
 from rescind._core.contract._errors import RescindError
 from rescind._core.contract._models import Absent, Call, Receipt, Request, Restoration, Result
 from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool, Catalogue, Retries

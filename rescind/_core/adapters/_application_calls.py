@@ -12,7 +12,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from rescind._core.adapters._activity_context import get_current_attempt, wait_if_awaitable
-from rescind._core.adapters._signature import AnyFunction, is_async
+from rescind._core.adapters._functions import AnyFunction, is_async
 
 AsyncFunction = Callable[[Any], Coroutine[Any, Any, Any]]
 

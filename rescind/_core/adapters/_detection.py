@@ -1,14 +1,11 @@
-"""Guesses what a declaration leaves unstated. Do not add to these guesses: add an option instead.
+"""Guesses whether equal calls without `effect_id` yielded one effect. Do not add to this guess: add an option instead.
 
-The module has two independent parts, and a comment heads each:
+`worker/lookup/_fingerprints.py` hashes what `detect_shared_effect` returns, and stores it as the step's `fingerprint`.
+A step that declares `effect_id` keeps it in the fact `detected` instead. `ledger/sql/conflicts.sql` compares both, and
+has its own copies of the two prefixes. `is_name` shares this module's helpers, but does not affect the hash.
 
-| Part | Without | It guesses | Stored as |
-|---|---|---|---|
-| Results | `effect_id` | whether equal calls yielded one effect | the step's `fingerprint`, hashed |
-| Requests | `acts_on` | which record a `SetFields` describes | the step's `resources`, hashed |
-
-Both can only stop a saga or an undo, with a message that names the option. `is_name` shares the helpers of the first
-part, but is a separate guess that affects neither hash.
+The guess can only stop a saga or an undo, with a message that names the option. A rule that finds more IDs can stop
+more undos for an operator. One that finds fewer can let an undo remove a shared effect.
 
 Stored hashes are never recomputed: the ledger compares them with those of later calls, which a later release may make.
 So a refactoring is safe only if every input still gives the same text, byte for byte. If the text changes, open sagas
@@ -21,7 +18,7 @@ fails there shows a change to stored data, so correct the code and not the case.
 
 import json
 import re
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
@@ -30,16 +27,6 @@ from typing import Any, NamedTuple
 
 from pydantic import JsonValue
 from pydantic_core import to_jsonable_python
-
-from rescind._core.contract._models import ALL_FIELDS
-from rescind._core.contract._tool import AnyTool
-
-# Results: did two calls yield the same effect?
-#
-# `worker/lookup/_lookup.py` hashes what `detect_shared_effect` returns, and stores it as the step's `fingerprint`. A
-# step that declares `effect_id` keeps it in the fact `detected` instead. `ledger/sql/conflicts.sql` compares both, and
-# has its own copies of the two prefixes. A rule that finds more IDs can stop more undos for an operator. One that finds
-# fewer can let an undo remove a shared effect.
 
 ID_PREFIX = "id:"
 """Marks the fingerprint of a result with an ID, which the ledger compares across workflow IDs without `acts_on`."""
@@ -94,7 +81,7 @@ class CompletedCall:
 class SharedEffect(NamedTuple):
     """The parts of a stored fingerprint, which is `prefix` followed by the hash of `text`.
 
-    A database step gets a fingerprint only for `ID_PREFIX`, which `worker/lookup/_lookup.py` replaces with `row:`.
+    A database step gets a fingerprint only for `ID_PREFIX`, which `_fingerprints.py` replaces with `row:`.
     """
 
     prefix: str
@@ -282,68 +269,3 @@ def _list_scalars(value: JsonValue) -> list[tuple[str, _Scalar]]:
             case list():
                 pending += zip(repeat(field), reversed(item))
     return scalars
-
-
-# Requests: which record did a `SetFields` tool change?
-#
-# `worker/coordination/_isolation.py` hashes each name, and stores the hashes as the step's `resources`. The ledger
-# takes two steps to have changed the same record if they have a name in common.
-
-
-def infer_record_names(
-    tool: AnyTool, request: JsonValue, reads: Collection[str], written: dict[str, JsonValue]
-) -> list[str]:
-    """Return two names for the record of a `SetFields` tool: by the whole request, and by the fields that it read.
-
-    The second matches requests that differ only in an unread field, such as a note. The first matches equal requests
-    even if the tool read different fields, for example because of a cache.
-
-    Args:
-        tool: The tool, which declares no `acts_on`.
-        request: The serialized request.
-        reads: The attributes of the request that the tool has read so far.
-        written: The new value of each field that the tool sets.
-    """
-    views = (request, _drop_unread_fields(tool, request, reads))
-    return [infer_record_name(tool.name, view, written) for view in views]
-
-
-def _drop_unread_fields(tool: AnyTool, request: JsonValue, reads: Collection[str]) -> JsonValue:
-    """Return the request without the model's fields that the tool did not read, or whole if those are unknown."""
-    if not reads or ALL_FIELDS in reads:
-        return request
-    if not isinstance(request, dict):
-        return request
-    if tool.request_type.__private_attributes__:  # the tool can learn any field through one of these
-        return request
-    fields = tool.request_type.model_fields
-    return {name: value for name, value in request.items() if name in reads or name not in fields}
-
-
-def infer_record_name(tool: str, request: JsonValue, written: dict[str, JsonValue]) -> str:
-    """Name a record by the tool and by the request fields that do not supply the written values.
-
-    If `{"user": 5, "new_plan": "gold"}` sets `plan` to "gold", the name is `["set_plan", {"user": 5}]`.
-
-    Each written field removes at most one request field, which is the first of these that exists:
-
-    1. The field with its name.
-    2. The last field with its value whose name contains its name, as `new_plan` contains `plan`.
-    3. The last field with its value, because IDs usually come first.
-
-    Values are compared with `==`, so True equals 1, and "last" follows the order of the request's keys. For a call that
-    sets `active` to True, `{"user": 1, "on": True}` loses `on`, but `{"on": True, "user": 1}` wrongly loses `user`. The
-    remedy is to declare `acts_on`. Do not sort the fields or compare more strictly, because the name's hash is stored.
-    """
-    given = request if isinstance(request, dict) else {}
-    # A field that is unset, or holds all the written values as one mapping, names nothing.
-    identity = {name: value for name, value in given.items() if value not in (None, written)}
-    for field, value in written.items():
-        if field in given:
-            identity.pop(field, None)
-            continue
-        equal = [name for name in identity if identity[name] == value and name not in written]
-        similar = [name for name in equal if field in name]
-        if sources := similar or equal:
-            del identity[sources[-1]]
-    return json.dumps([tool, identity], sort_keys=True)

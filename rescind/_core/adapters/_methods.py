@@ -6,7 +6,7 @@ from contextlib import suppress
 from types import MethodType
 from typing import Any, NoReturn
 
-from rescind._core.adapters._signature import AnyFunction
+from rescind._core.adapters._functions import AnyFunction
 from rescind._core.contract._activity_checks import read_signature
 
 

@@ -31,16 +31,14 @@ from temporalio.exceptions import ActivityError, ApplicationError
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._activity_context import ReadDelays, get_current_attempt, get_explicit_undo
 from rescind._core.adapters._application_calls import call_application
-from rescind._core.adapters._signature import (
-    AdaptedSignature,
+from rescind._core.adapters._encoding import encode_value, get_payload_converter
+from rescind._core.adapters._functions import (
     AnyFunction,
     can_take_arguments,
     count_accepted_arguments,
-    encode_value,
-    get_payload_converter,
-    get_set_fields,
     is_async,
 )
+from rescind._core.adapters._signature import AdaptedSignature, get_set_fields
 from rescind._core.contract._errors import StepFailed, truncate_and_escape, truncate_text
 from rescind._core.contract._models import Call, Grade, Receipt, Restoration, Unknown
 from rescind.evidence import Conflict, NothingHappened, Refused, Unproven

@@ -24,6 +24,8 @@ from pydantic import JsonValue
 from temporalio import activity
 
 from rescind._core.adapters._activity_context import get_explicit_undo
+from rescind._core.adapters._encoding import decode_value, encode_value, get_payload_converter
+from rescind._core.adapters._functions import AnyFunction
 from rescind._core.adapters._result_checks import (
     RESOLVE_ADVICE,
     StateBefore,
@@ -36,15 +38,7 @@ from rescind._core.adapters._result_checks import (
     read_until,
     to_canonical,
 )
-from rescind._core.adapters._signature import (
-    ActivityParameter,
-    AdaptedSignature,
-    AnyFunction,
-    decode_value,
-    encode_value,
-    get_payload_converter,
-    get_set_fields,
-)
+from rescind._core.adapters._signature import ActivityParameter, AdaptedSignature, get_set_fields
 from rescind._core.contract._models import Call, Grade, Receipt, Restoration, Unknown
 from rescind._core.contract._sensitive import track_secrets
 from rescind.evidence import Conflict, Refused

@@ -1,18 +1,14 @@
 """Maps the arguments and result of an existing activity to a tool's request and result.
 
-A request has one field for each parameter, and a result has the field `value`. The fields hold JSON, not the
-application's objects: `encode_value` makes it with the payload converter, and `decode_value` restores what the activity
-would have received without a saga. Histories and the ledger store that JSON, and a request's digest covers it, so the
-encoding and the fields' names must not change.
+A request has one field for each parameter, and a result has the field `value`. The fields hold the JSON of
+`_encoding.py`, and not the application's objects. Histories and the ledger store them, so their names must not change.
 """
 
 import functools
 import inspect
-import sys
 import typing
 import warnings
-from base64 import b64decode, b64encode
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from types import SimpleNamespace
@@ -30,94 +26,28 @@ from pydantic import (
     model_serializer,
     model_validator,
 )
-from pydantic_core import CoreSchema, from_json, to_json
+from pydantic_core import CoreSchema, to_json
 from pydantic_core.core_schema import no_info_plain_validator_function
-from temporalio import activity, workflow
-from temporalio.api.common.v1 import Payload
+from temporalio import activity
 from temporalio.contrib.pydantic import pydantic_data_converter
 from temporalio.converter import PayloadConverter, value_to_type
 
 from rescind._core.adapters._declared_types import to_checkable_type
-from rescind._core.contract._activity_checks import read_signature
+from rescind._core.adapters._encoding import (
+    decode_value,
+    encode_value,
+    get_payload_converter,
+    get_wrapped_payload,
+    is_snapshot,
+    unwrap_value,
+    wrap_payload,
+)
+from rescind._core.adapters._functions import AnyFunction, get_call_target, get_function_name
 from rescind._core.contract._errors import ToolRefused
 from rescind._core.contract._models import Request, Result
 from rescind._core.contract._sensitive import DeclaredAs
-from rescind._temporal_compat import get_activity_definition
-
-AnyFunction = Callable[..., Any]
 
 _NO_DEFAULT: Any = inspect.Parameter.empty
-
-PAYLOAD_WRAPPER_KEY = "rescind.payload"
-"""Stored key that wraps the base64 payload of a value that is not JSON-serializable, such as bytes."""
-
-SNAPSHOT_KEY = "rescind.snapshot"
-"""Stored key that marks the result of a wrapped agent tool which does not have its annotated type."""
-
-
-def encode_value(value: Any, converter: PayloadConverter) -> JsonValue:
-    """Encode a value as JSON for the ledger and for reports."""
-    payload = converter.to_payload(value)
-    if len(payload.metadata) != 1:  # JSON cannot keep any metadata but the encoding
-        return _wrap_payload(payload)
-    match payload.metadata["encoding"]:
-        case b"json/plain":
-            with suppress(ValueError):  # Temporal's converter can emit JSON that strict parsers reject
-                return cast("JsonValue", from_json(payload.data, allow_inf_nan=False))
-        case b"binary/null":
-            return None
-        case _:
-            pass
-    return _wrap_payload(payload)
-
-
-def _wrap_payload(payload: Payload) -> JsonValue:
-    """Encode a payload as an opaque JSON value."""
-    return {PAYLOAD_WRAPPER_KEY: b64encode(payload.SerializeToString(deterministic=True)).decode()}
-
-
-def decode_value(value: JsonValue, hint: Any, converter: PayloadConverter) -> Any:
-    """Decode a value into what the activity would receive without a saga."""
-    if value is None:
-        return None
-    wrapped = _get_wrapped_payload(value)
-    if wrapped is None:
-        payload = Payload(metadata={"encoding": b"json/plain"}, data=to_json(value))
-    else:
-        payload = Payload.FromString(b64decode(wrapped))
-    return converter.from_payload(payload, hint)
-
-
-def unwrap_value(value: JsonValue) -> JsonValue:
-    """Return an encoded value as readable JSON, without the wrapper around an opaque payload."""
-    if _get_wrapped_payload(value) is not None:
-        with suppress(Exception):  # a payload that cannot be decoded without its type stays wrapped
-            decoded = decode_value(value, None, get_payload_converter())
-            if isinstance(decoded, bytes):
-                return decoded.decode(errors="replace")
-            return cast("JsonValue", from_json(to_json(decoded, inf_nan_mode="strings", fallback=str)))
-    return value
-
-
-def _is_snapshot(value: object) -> bool:
-    return isinstance(value, dict) and SNAPSHOT_KEY in value
-
-
-def _get_wrapped_payload(value: object) -> str | None:
-    fields = cast("dict[str, object]", value) if isinstance(value, dict) else {}
-    return str(fields[PAYLOAD_WRAPPER_KEY]) if fields.keys() == {PAYLOAD_WRAPPER_KEY} else None
-
-
-def get_payload_converter() -> PayloadConverter:
-    """Return the worker's payload converter, or the default one outside a worker."""
-    if workflow.in_workflow():
-        return workflow.payload_converter()
-    return activity.payload_converter() if activity.in_activity() else PayloadConverter.default
-
-
-def has_worker_converter() -> bool:
-    """Return whether `get_payload_converter` knows the application's converter."""
-    return workflow.in_workflow() or activity.in_activity()
 
 
 class _DecodableAs:
@@ -149,7 +79,7 @@ class _DecodableAs:
         """Return the value unchanged, or raise `ValueError` if the activity could not decode it."""
         if value is None or self.hint is Any:
             return value
-        if _is_snapshot(value) or _get_wrapped_payload(value) is not None:  # not JSON of the annotated type
+        if is_snapshot(value) or get_wrapped_payload(value) is not None:  # not JSON of the annotated type
             return value
         # Any one check suffices, and only Pydantic's does not walk the value in Python.
         with suppress(Exception):
@@ -205,7 +135,7 @@ class AdaptedSignature:
     def __init__(self, function: AnyFunction, activity_name: str, *, has_state: bool = False) -> None:
         self._activity_name = activity_name
         self._has_state = has_state
-        target = _get_call_target(function)
+        target = get_call_target(function)
         hints = typing.get_type_hints(getattr(target, "func", target))
         self._annotations = typing.get_type_hints(getattr(target, "func", target), include_extras=True)
         # `undoable_tool` sets this attribute, for the rules that its function's signature lacks.
@@ -318,12 +248,12 @@ class AdaptedSignature:
         try:
             return self.result_type(value=encode_value(value, converter))
         except ValueError:
-            return self.result_type(value=_wrap_payload(converter.to_payload(value)))
+            return self.result_type(value=wrap_payload(converter.to_payload(value)))
 
     def decode_result(self, value: JsonValue) -> Any:
         """Decode a stored return value, without its type if it contradicts the annotation."""
         with suppress(TypeError, ValueError):
-            return decode_value(value, None if _is_snapshot(value) else self.returns, get_payload_converter())
+            return decode_value(value, None if is_snapshot(value) else self.returns, get_payload_converter())
         return decode_value(value, None, get_payload_converter())
 
     to_readable_result = staticmethod(unwrap_value)
@@ -407,98 +337,6 @@ def _is_serialized_result(value: object) -> bool:
 def get_set_fields(request: Request) -> dict[str, Any]:
     """Return the fields that a request sets explicitly."""
     return {name: getattr(request, name) for name in request.model_fields_set}
-
-
-def require_activity_name(function: AnyFunction) -> str:
-    """Return the activity's registered name, or raise `ToolRefused` if it has none."""
-    definition = get_activity_definition(function)
-    if definition is None:
-        problem = "not a named activity; decorate it with @activity.defn"
-    elif definition.name is None:
-        problem = "a dynamic activity has no name; declare each name that it serves with `undoable_remote`"
-    else:
-        return definition.name
-    raise ToolRefused(get_function_name(function), [problem])
-
-
-def get_function_name(function: AnyFunction) -> str:
-    """Return the name of a function, or of a callable object's class."""
-    return getattr(function, "__name__", type(function).__name__)
-
-
-def is_same_function(registered: AnyFunction, declared: AnyFunction) -> bool:
-    """Return whether a worker's activity is the declared one, perhaps bound to an instance or decorated.
-
-    Names are compared, because the workflow sandbox can import a module again.
-    """
-
-    def identify(function: object) -> tuple[str, str]:
-        function = inspect.unwrap(cast("Any", function))
-        named: Any = function if hasattr(function, "__qualname__") else type(function)
-        return named.__module__, named.__qualname__
-
-    return identify(registered) == identify(declared)
-
-
-def is_async(function: AnyFunction) -> bool:
-    """Return whether a function, method or callable class is asynchronous."""
-    return inspect.iscoroutinefunction(_get_call_target(function))
-
-
-def count_accepted_arguments(function: AnyFunction) -> range:
-    """Return the numbers of positional arguments that a function accepts. Annotations need not be resolvable."""
-    return _count_positional(_read_parameters(function, follow_wrapped=True))
-
-
-def list_positional_names(function: AnyFunction) -> list[str]:
-    """Return the names of a function's positional parameters."""
-    items = _read_parameters(function, follow_wrapped=True)
-    return [item.name for item in items if item.kind <= item.POSITIONAL_OR_KEYWORD]
-
-
-def list_positional_only_names(function: AnyFunction) -> list[str]:
-    """Return the names of the parameters before a function's `/`."""
-    items = _read_parameters(function, follow_wrapped=True)
-    return [item.name for item in items if item.kind is item.POSITIONAL_ONLY]
-
-
-def can_take_arguments(function: AnyFunction, counts: range) -> bool:
-    """Return whether a function can be called with one of these numbers of positional arguments.
-
-    A decorator may supply parameters of the function that it wraps, so its own signature counts too.
-    """
-    for follow_wrapped in (True, False):
-        items = _read_parameters(function, follow_wrapped=follow_wrapped)
-        accepted = _count_positional(items)
-        needs_keyword = any(item.kind is item.KEYWORD_ONLY and item.default is _NO_DEFAULT for item in items)
-        ranges_overlap = max(accepted.start, counts.start) < min(accepted.stop, counts.stop)
-        if ranges_overlap and not needs_keyword:
-            return True
-    return False
-
-
-def _read_parameters(function: AnyFunction, *, follow_wrapped: bool) -> list[inspect.Parameter]:
-    try:
-        signature = read_signature(_get_call_target(function), follow_wrapped=follow_wrapped)
-    except ValueError:  # some built-in functions have no signature
-        return [inspect.Parameter("args", inspect.Parameter.VAR_POSITIONAL)]
-    return [item for item in signature.parameters.values() if item.name != "self"]
-
-
-def _count_positional(items: Sequence[inspect.Parameter]) -> range:
-    positional = [item for item in items if item.kind <= item.POSITIONAL_OR_KEYWORD]
-    is_variadic = any(item.kind is item.VAR_POSITIONAL for item in items)
-    return range(
-        sum(item.default is _NO_DEFAULT for item in positional),
-        sys.maxsize if is_variadic else len(positional) + 1,
-    )
-
-
-def _get_call_target(function: Any) -> Any:
-    """Return a function, method or partial as it is, and the `__call__` of any other callable."""
-    is_function = inspect.isroutine(function) or inspect.iscoroutinefunction(function)
-    is_partial = type(cast("object", function)) is functools.partial
-    return cast("Any", function) if is_function or is_partial else function.__call__
 
 
 class CallArguments(SimpleNamespace):

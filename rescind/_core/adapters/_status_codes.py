@@ -115,9 +115,11 @@ def is_lost_commit(error: BaseException) -> bool:
     message = error_message(error)
     if isinstance(error, ApplicationError):
         quoted = _QUOTED_SQLSTATE.search(message)
-        name, sqlstate = error.type or "", quoted and quoted[1]
+        name = error.type or ""
+        sqlstate = quoted and quoted[1]
     elif type(error).__module__.partition(".")[0] in _POSTGRES_PACKAGES:
-        name, sqlstate = type(error).__name__, getattr(error, "sqlstate", getattr(error, "pgcode", None))
+        name = type(error).__name__
+        sqlstate = getattr(error, "sqlstate", getattr(error, "pgcode", None))
     else:
         return False
     is_open = _OPEN_SQLSTATE.fullmatch(sqlstate) if sqlstate else _OPEN_SQLSTATE_CLASS.fullmatch(name)

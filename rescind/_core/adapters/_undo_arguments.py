@@ -24,14 +24,8 @@ from typing import Any, Self, cast
 
 from pydantic import BaseModel
 
-from rescind._core.adapters._signature import (
-    ActivityParameter,
-    AdaptedSignature,
-    AnyFunction,
-    CallArguments,
-    can_take_arguments,
-    get_function_name,
-)
+from rescind._core.adapters._functions import AnyFunction, can_take_arguments, get_function_name
+from rescind._core.adapters._signature import ActivityParameter, AdaptedSignature, CallArguments
 from rescind._core.adapters._step_kind import UndoBinding
 from rescind._core.contract._errors import ToolRefused
 

@@ -20,14 +20,10 @@ from pydantic import JsonValue
 from temporalio import workflow
 from temporalio.exceptions import ActivityError
 
-from rescind._core.adapters._declaration import get_adapter
+from rescind._core.adapters._activity_adapter import get_adapter
+from rescind._core.adapters._encoding import decode_value, encode_value, get_payload_converter
 from rescind._core.adapters._remote import RemoteDeclaration
-from rescind._core.adapters._signature import (
-    AdaptedSignature,
-    decode_value,
-    encode_value,
-    get_payload_converter,
-)
+from rescind._core.adapters._signature import AdaptedSignature
 from rescind._core.adapters._step_kind import is_remote_tool
 from rescind._core.adapters._undoable import UndoableActivity
 from rescind._core.compat._find_step_payloads import FIND_COMPENSATED_STEP_ACTIVITY, FindCompensatedStepInput

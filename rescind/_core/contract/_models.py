@@ -38,7 +38,7 @@ NEW: Mapping[str, bool] = {"rescind_new": True}
 _READS_BY_REQUEST: dict[int, set[str]] = {}
 """The attributes read so far, by the `id` of each request or call that `record_reads` is watching.
 
-A context variable would miss reads in the tool's own threads. `adapters/_detection.py` derives a stored resource name
+A context variable would miss reads in the tool's own threads. `_record_names.py` derives a stored resource name
 from a request's reads.
 """
 

@@ -443,7 +443,7 @@ def _check_reversibility(tool: Tool[Any, Any]) -> Iterator[str]:
         yield "a reversible tool needs a compensation; pass compensate=..., or is_reversible=False with risk=Risk.HIGH"
     if not tool.is_reversible and tool.compensate is not None:
         yield "the tool has a compensation but is not declared reversible; set is_reversible=True or remove compensate"
-    has_options_for_effects = tool.is_reversible or tool.retriable or tool.lookup or tool.check
+    has_options_for_effects = any((tool.is_reversible, tool.retriable, tool.lookup, tool.check))
     if tool.read_only and has_options_for_effects:
         yield "a read-only tool cannot set is_reversible, retriable, lookup or check; remove them or read_only"
     if not (tool.read_only or tool.is_reversible) and tool.risk not in ("high", "critical"):

@@ -49,7 +49,7 @@ from rescind._core.recovery._task_queues import confirm_task_queues, record_quic
 from rescind._core.worker.coordination._isolation import build_step_isolation
 from rescind._core.worker.coordination._start_recovery import request_recovery
 from rescind._core.worker.coordination._wakeups import keep_waking
-from rescind._core.worker.lookup._lookup import compute_fingerprint
+from rescind._core.worker.lookup._fingerprints import compute_fingerprint
 from rescind._core.worker.runtime._background import repeat_in_background, run_in_background
 from rescind._core.worker.runtime._ledger import AttemptMemory, WorkerLedger
 from rescind._core.worker.runtime._runtime import WorkerRuntime

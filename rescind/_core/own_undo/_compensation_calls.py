@@ -42,8 +42,9 @@ from temporalio.exceptions import (
     RetryState,
 )
 
+from rescind._core.adapters._encoding import decode_value, encode_value
 from rescind._core.adapters._remote import RemoteDeclaration
-from rescind._core.adapters._signature import decode_value, encode_value, get_set_fields
+from rescind._core.adapters._signature import get_set_fields
 from rescind._core.adapters._step_kind import is_remote_tool
 from rescind._core.contract._sentences import OTHER_RUN_ORIGIN
 from rescind._core.own_undo._call_as_undo import compensate_if_open

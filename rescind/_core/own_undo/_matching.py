@@ -25,17 +25,12 @@ from typing import Any, NamedTuple, TypeAlias, cast
 
 from pydantic import BaseModel, JsonValue
 
-from rescind._core.adapters._declaration import get_adapter
+from rescind._core.adapters._activity_adapter import get_adapter
 from rescind._core.adapters._detection import ID_FIELD
+from rescind._core.adapters._encoding import PAYLOAD_WRAPPER_KEY, encode_value, get_payload_converter
 from rescind._core.adapters._methods import MissingInstanceError
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS, RemoteDeclaration
-from rescind._core.adapters._signature import (
-    PAYLOAD_WRAPPER_KEY,
-    ActivityParameter,
-    AdaptedSignature,
-    encode_value,
-    get_payload_converter,
-)
+from rescind._core.adapters._signature import ActivityParameter, AdaptedSignature
 from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES, UndoableActivity
 from rescind._core.contract._models import FrozenModel

@@ -6,8 +6,8 @@ from typing import Any
 
 from temporalio import workflow
 
+from rescind._core.adapters._encoding import encode_value
 from rescind._core.adapters._remote import find_remote_declaration
-from rescind._core.adapters._signature import encode_value
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.own_undo._matching import CompensationCall, Declaration
 from rescind._core.saga import _call_scope

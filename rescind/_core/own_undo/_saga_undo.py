@@ -22,8 +22,8 @@ from rescind._core.protocol._saga_activities import REQUEST_UNDO_ACTIVITY, Reque
 from rescind._core.protocol._states import CLEARED_STATES
 from rescind._core.saga._block import SagaBlock
 from rescind._core.saga._concurrency import redeliver_cancellation, run_shielded
+from rescind._core.saga._partial_rollback import roll_back_records
 from rescind._core.saga._registry import ensure_registry
-from rescind._core.saga._savepoint import roll_back_records
 from rescind._core.saga._scheduling import start_internal_activity
 from rescind._core.saga._stack import undo_in_reverse
 from rescind._core.saga._state import SagaContext

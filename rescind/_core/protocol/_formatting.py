@@ -17,7 +17,7 @@ from urllib.parse import quote
 
 from pydantic import JsonValue
 
-from rescind._core.adapters._signature import PAYLOAD_WRAPPER_KEY
+from rescind._core.adapters._encoding import PAYLOAD_WRAPPER_KEY
 from rescind._core.contract._errors import truncate_text
 from rescind._core.contract._sensitive import MASK, find_secrets, mask_fields, mask_text
 from rescind._core.contract._tool_names import format_tool_name

@@ -4,8 +4,9 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple, Protocol
 
 from rescind._core.contract._tool_names import format_tool_name
+from rescind._core.protocol._cases import CaseFacts
 from rescind._core.protocol._formatting import format_command, format_tool_command
-from rescind._core.protocol._operator_input import Hold, ResultField, list_result_options
+from rescind._core.protocol._operator_input import ResultField, list_result_options
 from rescind._core.protocol._states import RecordState
 
 PAST_PIVOT = "past its pivot"
@@ -39,19 +40,11 @@ class ForwardSaga(Protocol):
     def has_stopped(self) -> bool: ...
 
 
-class ForwardStep(Protocol):
-    """A step that needs an operator, as its reconciliation or the ledger describes it."""
+class ForwardStep(CaseFacts, Protocol):
+    """A step that needs an operator, with what its advice needs besides its case."""
 
     @property
-    def state(self) -> RecordState: ...
-    @property
     def tool(self) -> str: ...
-    @property
-    def hold(self) -> Hold | None: ...
-    @property
-    def goes_forward(self) -> bool: ...
-    @property
-    def has_failed(self) -> bool: ...
     @property
     def result_fields(self) -> Sequence[ResultField]: ...
 

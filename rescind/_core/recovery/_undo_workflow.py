@@ -56,8 +56,8 @@ from rescind._core.reconciliation._payloads import (
 )
 from rescind._core.recovery._payloads import CLAIM_SAGA_ACTIVITY, ClaimSagaResult, undo_rejected_error
 from rescind._core.saga._approvals import ApprovalCoordinator
-from rescind._core.saga._block import raise_unwind_outcome
 from rescind._core.saga._concurrency import run_shielded
+from rescind._core.saga._outcome import raise_unwind_outcome
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._saga import QUERY
 from rescind._core.saga._scheduling import StepQueues, start_internal_activity

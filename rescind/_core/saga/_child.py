@@ -4,7 +4,7 @@ A child undoes its own steps, because it knows which are running. If it is termi
 positions such as `(2, 1)` order the steps without a clock.
 
 This module is the parent's side: `run_child_saga` pushes one record for the child, and starts it with its position in a
-header. The child's side is `_run_as_child_saga` in `_workflow_end.py`.
+header. The child's side is `_run_as_child_saga` in `_inherited_saga.py`.
 
 A child's result lists its applied steps in the field `part`. The seal compares the workflow's view with the ledger's,
 so that view cannot come from the ledger. A child cannot return a header, and a signal would add history events.

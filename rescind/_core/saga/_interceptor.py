@@ -50,6 +50,7 @@ from rescind._core.protocol._saga_activities import (
     OPEN_SAGA_QUERY,
 )
 from rescind._core.saga._after_commit import mark_pause_after_commit
+from rescind._core.saga._inherited_saga import run_with_inherited_saga
 from rescind._core.saga._local_activities import WORKFLOW_CACHE_EXTERN_FUNCTION
 from rescind._core.saga._outbound import SagaOutboundInterceptor
 from rescind._core.saga._preconditions import CATALOGUE_EXTERN_FUNCTION, warn_about_missing_tool
@@ -59,7 +60,7 @@ from rescind._core.saga._saga import Saga
 from rescind._core.saga._scheduling import make_unreadable_result_error
 from rescind._core.saga._step import fail_if_unregistered
 from rescind._core.saga._ui_details import LazyStepTable, current_live_details
-from rescind._core.saga._workflow_end import run_signal_handler, run_update_handler, run_with_inherited_saga
+from rescind._core.saga._workflow_end import run_signal_handler, run_update_handler
 from rescind._temporal_compat import (
     METADATA_QUERY,
     edit_task_failures,

@@ -225,7 +225,8 @@ def _select_own_attempts(
     Nothing in that answer separates the firings of a cron schedule, so those are not refused.
     """
     info = workflow.info()
-    if earlier.reason or once is False or info.cron_schedule or info.attempt == 1:
+    is_retry = info.attempt > 1 and not info.cron_schedule
+    if earlier.reason or once is False or not is_retry:
         return _locks.OnceResult(sagas=[])
     first_run_id = parse_saga_id(context.saga).first_run_id
     own = [saga for saga in earlier.sagas if parse_saga_id(saga).first_run_id == first_run_id]

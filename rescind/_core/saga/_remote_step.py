@@ -50,17 +50,16 @@ from temporalio.workflow import NexusOperationHandle
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._activity_context import FIRST_RUN_PREFIX
+from rescind._core.adapters._decline_advice import OwnError, describe_for_advice
 from rescind._core.adapters._declines import (
     CallError,
-    OwnError,
     describe_call_error,
-    describe_for_advice,
     is_inconclusive,
     quotes_lost_response,
 )
+from rescind._core.adapters._encoding import decode_value, encode_value
 from rescind._core.adapters._remote import RemoteDeclaration
 from rescind._core.adapters._result_checks import ReturnedFailure, find_returned_failure
-from rescind._core.adapters._signature import decode_value, encode_value
 from rescind._core.contract._errors import SagaRefused, StepFailed, get_failure_type, truncate_and_escape
 from rescind._core.contract._sensitive import find_names_in_values, find_secrets, mask_text
 from rescind._core.protocol._keys import provider_key

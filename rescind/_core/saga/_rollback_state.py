@@ -1,6 +1,6 @@
 """What a saga's partial rollbacks share: its savepoints' scopes, and the rollbacks that others must wait for.
 
-`_savepoint.py` and `own_undo/` run those rollbacks.
+`_partial_rollback.py` and `own_undo/` run those rollbacks.
 """
 
 import asyncio

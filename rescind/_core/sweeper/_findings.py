@@ -16,7 +16,7 @@ A function's name does not give its kind. The kind `stalled` is only for a workf
 
 from collections.abc import Iterable, Sequence
 
-from rescind._core.adapters._declines import format_stall_advice
+from rescind._core.adapters._decline_advice import format_stall_advice
 from rescind._core.adapters._step_kind import is_remote_tool
 from rescind._core.alerts._models import SweepFinding
 from rescind._core.contract._errors import truncate_text

@@ -191,7 +191,8 @@ def _identify_local(call: HistoryCall, output: object, undone_step: StepRef | No
         return call
     role = _get_role(call)
     result = call.step_result
-    step = undone_step if role is Role.UNDO else (result.order if result else None)
+    called_step = result.order if result else None
+    step = undone_step if role is Role.UNDO else called_step
     # Without a step, the role rests on the ID. That is all that is left of a quick step that failed.
     return _add_step(call, step, role) if step else replace(call, role=role)
 

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field, replace
 
 from temporalio.client import WorkflowExecutionStatus
 
-from rescind._core.adapters._declaration import get_adapter
+from rescind._core.adapters._activity_adapter import get_adapter
 from rescind.testing import _advice
 from rescind.testing.saga._faults import ActivityKey, Fault
 from rescind.testing.saga._lookup_probe import can_probe

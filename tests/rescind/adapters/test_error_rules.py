@@ -13,16 +13,17 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from rescind import undoable_remote
 from rescind._core.adapters._catch_alls import find_catch_alls
-from rescind._core.adapters._declaration import ErrorTypes
-from rescind._core.adapters._declines import (
-    ErrorKind,
+from rescind._core.adapters._decline_advice import (
     OwnError,
-    classify_call_error,
-    describe_call_error,
     describe_for_advice,
-    find_statuses,
     format_advice,
     format_stall_advice,
+)
+from rescind._core.adapters._declines import (
+    ErrorKind,
+    classify_call_error,
+    describe_call_error,
+    find_statuses,
     is_client_decline,
     is_denial,
     is_inconclusive,
@@ -32,6 +33,7 @@ from rescind._core.adapters._declines import (
     is_timeout,
     quotes_lost_response,
 )
+from rescind._core.adapters._error_types import ErrorTypes
 from rescind._core.adapters._remote import find_remote_declaration
 from rescind._core.contract._stored_texts import read_advice
 from rescind.evidence import REFUSED, Refused, Unproven

@@ -8,7 +8,7 @@ import pytest
 from temporalio import activity
 
 from rescind import Absent, Applied, Call, ToolRefused, Unknown, idempotency_key, undoable, undoable_remote
-from rescind._core.adapters._declaration import get_adapter
+from rescind._core.adapters._activity_adapter import get_adapter
 from rescind._core.adapters._lookup import (
     Baseline,
     Observation,

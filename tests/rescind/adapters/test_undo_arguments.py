@@ -9,7 +9,7 @@ from pydantic import BaseModel
 from temporalio import activity
 
 from rescind import ToolRefused, undoable, undoable_remote
-from rescind._core.adapters._declaration import get_adapter
+from rescind._core.adapters._activity_adapter import get_adapter
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES, build_undoable_tools
 from rescind._core.own_undo._matching import CompensationCall, StepUndo

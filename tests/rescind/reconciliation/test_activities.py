@@ -15,7 +15,7 @@ from rescind._core.ledger._results import StepIsolation
 from rescind._core.protocol._payloads import SagaRef
 from rescind._core.protocol._states import OperatorAction, RecordState
 from rescind._core.reconciliation import _payloads as payloads
-from rescind._core.worker.lookup._lookup import compute_fingerprint
+from rescind._core.worker.lookup._fingerprints import compute_fingerprint
 from tests.rescind.recovery.staged import Stage, StagedSaga
 from tests.rescind.toy_world import MAKE_BLIND, MAKE_THING, TELL_WORLD
 

@@ -24,9 +24,10 @@ from rescind._core.approvals._decisions import NOT_APPROVED
 from rescind._core.protocol._checkpoint import ChildSagaPosition, SagaCheckpoint
 from rescind._core.protocol._payloads import OutstandingEffect, UndoOrder, build_undo_spec
 from rescind._core.saga import _exit, _preconditions, _unwind
-from rescind._core.saga._block import SagaBlock, is_retryable
+from rescind._core.saga._block import SagaBlock
 from rescind._core.saga._concurrency import limit_concurrent_steps
 from rescind._core.saga._options import SagaOptions
+from rescind._core.saga._outcome import is_retryable
 from rescind._core.saga._phase import SagaProgress
 from rescind._core.saga._registry import ensure_registry, owns_saga
 from rescind._core.saga._rollback_state import SavepointScope

@@ -16,7 +16,7 @@ from rescind._core.reports._waits import WaitKind
 from rescind._core.saga import _interceptor
 from rescind._core.temporal_reads._saga_history import read_saga_history
 from rescind._core.temporal_reads._workflow_status import is_saga_forgotten
-from rescind._core.worker.coordination import _isolation
+from rescind._core.worker.coordination import _lock_activities
 from tests.rescind.namespaces import define_task_queue
 from tests.rescind.recovery.conftest import get_saga
 from tests.rescind.saga import scripted
@@ -111,7 +111,7 @@ async def test_waiting_call_is_shown_as_an_activity_whatever_its_id(sagas, world
 async def test_sweep_during_the_check_for_once_closes_only_a_refused_saga(
     sagas, world, look, monkeypatch, case
 ):
-    has_row, was_swept, check = asyncio.Event(), asyncio.Event(), _isolation._check_once
+    has_row, was_swept, check = asyncio.Event(), asyncio.Event(), _lock_activities._check_once
 
     async def check_slowly(*args):
         result = await check(*args)
@@ -119,7 +119,7 @@ async def test_sweep_during_the_check_for_once_closes_only_a_refused_saga(
         await was_swept.wait()
         return OnceResult(sagas=["earlier"]) if case == "refused" else result
 
-    monkeypatch.setattr(_isolation, "_check_once", check_slowly)
+    monkeypatch.setattr(_lock_activities, "_check_once", check_slowly)
     script = catch(saga(step("a"), COMMIT, key="k", once=True)), ["log", "done"], WAIT
     handle = await start(sagas, world, *script)
     await has_row.wait()

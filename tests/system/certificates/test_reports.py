@@ -10,7 +10,7 @@ import activities
 import rescind.tools
 from activities.catalogue import TOOLS
 from rescind import Tool
-from rescind._core.adapters._declaration import get_adapter
+from rescind._core.adapters._activity_adapter import get_adapter
 from rescind.testing import Certificate, CertifiedGrade, Law, Verdict, certified_grades, read_certificates
 from tests.system.certificates.cases import CONTAINER, ENGINE
 from tests.system.certificates.generate import FOLDER, make

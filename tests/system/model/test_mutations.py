@@ -95,7 +95,7 @@ CASES = {
         seed=407502,
     ),
     "quick-commit": Case(
-        Mutation(disabled_predicate="rescind._core.saga._exit.must_record_before_seal"),
+        Mutation(disabled_predicate="rescind._core.saga._seal.must_record_before_seal"),
         _is_cancelled_in_quick_step,
         Rule.FALSE_CLEAN,
         seed=34786,

@@ -63,7 +63,7 @@ create table if not exists saga (
     min_version int,                                  -- the ledger version whose features the saga uses
     labels   jsonb,                                   -- workflow type and reference: see `dump_labels`
     undo_reason jsonb,                                -- why the saga, or its `part`, is being undone: see undo.sql
-    pivots   text[]                                   -- the keys of the calls to its pivot: see pivot.sql
+    pivots   text[]                                   -- the keys of the calls to its pivot: see pivot_state.sql
 ) with (fillfactor = 70);
 
 create table if not exists effect (

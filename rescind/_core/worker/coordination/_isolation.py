@@ -24,42 +24,31 @@ quarantined. If the step declares no resources, all of the saga's locks are.
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from dataclasses import replace
 from datetime import timedelta
-from typing import Any
 
 from pydantic import JsonValue
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
-from temporalio.service import RPCError
 
 from rescind._core._timings import TIMINGS
-from rescind._core.adapters._detection import infer_record_names
+from rescind._core.adapters._record_names import infer_record_names
 from rescind._core.adapters._step_kind import TOOL_KIND, get_step_kind, has_state
 from rescind._core.contract._errors import TAKEN_OVER_FAILURE_TYPE
 from rescind._core.contract._sentences import ADVICE_PREFIX
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._client import Ledger, StaleRead
-from rescind._core.ledger._errors import LedgerError
-from rescind._core.ledger._locks import EarlierOutcome
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._results import Blocked, BlockReason, EffectAddress, StepIsolation
 from rescind._core.ledger._values import hash_text, list_lock_paths, list_step_paths
-from rescind._core.protocol._keys import make_effect_key, parse_saga_id, provider_undo_key, split_saga_id
+from rescind._core.protocol._keys import parse_saga_id, provider_undo_key, split_saga_id
 from rescind._core.protocol._locks import (
     BLOCKED_FAILURE_TYPE,
-    CHECK_ONCE_ACTIVITY,
-    WAIT_FOR_LOCKS_ACTIVITY,
-    LockRequest,
-    OnceInput,
-    OnceResult,
     render_resources,
 )
 from rescind._core.protocol._payloads import FailedAttempt, ForwardInput
 from rescind._core.protocol._states import SagaState
-from rescind._core.protocol._system_workflows import undo_id
 from rescind._core.temporal_reads import _workflow_status
 from rescind._core.temporal_reads._workflow_status import (
     SagaWorkflowState,
@@ -67,22 +56,19 @@ from rescind._core.temporal_reads._workflow_status import (
     is_run_open,
 )
 from rescind._core.worker.coordination._start_recovery import request_recovery
-from rescind._core.worker.coordination._workflow_retries import check_earlier_attempts
 from rescind._core.worker.runtime._attempt import get_activity_state, get_client
 from rescind._core.worker.runtime._failures import (
     TooLate,
-    fail_on_takeover,
     permanent_error,
     truncated_message,
 )
 from rescind._core.worker.runtime._ledger import StepStore
 from rescind._core.worker.runtime._runtime import WorkerRuntime
-from rescind._core.worker.runtime._time_skipping import is_time_skipping
 from rescind.evidence import Conflict
 
 _RETRY_DELAY = timedelta(milliseconds=500)
 
-_BLOCKER_MESSAGES = {
+BLOCKER_MESSAGES = {
     BlockReason.LOCKED: "{resource} is locked by saga {saga}",
     BlockReason.QUEUED: "saga {saga} requested the lock on {resource} first",
     BlockReason.QUARANTINED: "{resource} is locked by saga {saga} and quarantined, because a step needs an operator",
@@ -95,7 +81,7 @@ _BLOCKER_MESSAGES = {
     BlockReason.NOT_HELD: "saga {saga} has not taken its declared locks yet",
 }
 
-_REMEDIES = {
+REMEDIES = {
     BlockReason.QUARANTINED: "Resolve that step (see `rescind unresolved`) and start again",
     BlockReason.DEADLOCK: "Declare all resources up front with Saga(locks=[...])",
 }
@@ -124,18 +110,18 @@ async def admit_step[T](
     def begin_as_owner(replaces: str | None) -> Awaitable[T | Blocked]:
         return begin(replace(isolation, replaces=replaces, declared_locks=params.declared_locks))
 
-    result = await _outwait_running_call(lambda: _call_as_current_execution(params.saga, begin_as_owner))
+    result = await _outwait_running_call(lambda: call_as_current_execution(params.saga, begin_as_owner))
     if isinstance(result, Blocked) and result.state is SagaState.SEALED and not result.ahead:
-        await _recover_blocker(runtime, result)  # usually its workflow has completed since the last sweep
-        result = await _call_as_current_execution(params.saga, begin_as_owner)
+        await recover_blocker(runtime, result)  # usually its workflow has completed since the last sweep
+        result = await call_as_current_execution(params.saga, begin_as_owner)
     if not isinstance(result, Blocked):
         return result
-    message = f"{_describe_blocker(runtime, result, isolation.resources)}; nothing was sent"
+    message = f"{describe_blocker(runtime, result, isolation.resources)}; nothing was sent"
     must_take = result.reason is BlockReason.NOT_HELD
     # A step whose input records no resources cannot wait for a lock.
     if params.resources is None or result.reason is BlockReason.IN_FLIGHT:
-        await _recover_blocker(runtime, result)
-        raise _waiting_error(message)
+        await recover_blocker(runtime, result)
+        raise waiting_error(message)
     # `saga/_locks.py` reads these details by position, waits for the resources and schedules the step again.
     resources = list(params.declared_locks if must_take else isolation.resources)
     details = (FailedAttempt(state=None), resources, must_take)
@@ -148,8 +134,8 @@ async def admit_undo[T](runtime: WorkerRuntime, begin: Callable[[], Awaitable[T 
     if not isinstance(result, Blocked):
         return result
     if result.reason is not BlockReason.DEPENDENT:
-        await _recover_blocker(runtime, result)
-    raise _waiting_error(f"the undo waits because {_describe_blocker(runtime, result)}; nothing was changed")
+        await recover_blocker(runtime, result)
+    raise waiting_error(f"the undo waits because {describe_blocker(runtime, result)}; nothing was changed")
 
 
 async def _outwait_running_call[T](call: Callable[[], Awaitable[T | Blocked]]) -> T | Blocked:
@@ -163,7 +149,7 @@ async def _outwait_running_call[T](call: Callable[[], Awaitable[T | Blocked]]) -
         await asyncio.sleep(TIMINGS.neighbour_wait_seconds / 10)
 
 
-async def _call_as_current_execution[T](
+async def call_as_current_execution[T](
     saga: str, call: Callable[[str | None], Awaitable[T | Blocked]]
 ) -> T | Blocked:
     """Make a ledger call, on behalf of a saga that may share its workflow ID with another.
@@ -193,7 +179,7 @@ async def _is_running(saga: str) -> bool:
     return is_run_open(await describe_workflow_or_none(client, workflow_id, info.workflow_run_id))
 
 
-async def _recover_blocker(runtime: WorkerRuntime, blocked: Blocked) -> None:
+async def recover_blocker(runtime: WorkerRuntime, blocked: Blocked) -> None:
     """Commit or undo the blocking saga if its workflow has ended. Another namespace has its own sweeper."""
     namespace_id, _, saga = blocked.saga.partition("/")
     if namespace_id != runtime.namespace_id:
@@ -212,7 +198,7 @@ async def _is_sealed_orphan(runtime: WorkerRuntime, saga: str) -> bool:
     return owner.state is SagaWorkflowState.GONE
 
 
-def _describe_blocker(runtime: WorkerRuntime, blocked: Blocked, resources: Iterable[str] = ()) -> str:
+def describe_blocker(runtime: WorkerRuntime, blocked: Blocked, resources: Iterable[str] = ()) -> str:
     """Name the blocking saga and the contended one of the caller's `resources`."""
     contended = (
         name
@@ -221,217 +207,12 @@ def _describe_blocker(runtime: WorkerRuntime, blocked: Blocked, resources: Itera
         if blocked.path in list_paths(runtime.namespace_id, name)
     )
     saga = blocked.saga.removeprefix(f"{runtime.namespace_id}/")
-    return _BLOCKER_MESSAGES[blocked.reason].format(resource=next(contended, blocked.name), saga=saga)
+    return BLOCKER_MESSAGES[blocked.reason].format(resource=next(contended, blocked.name), saga=saga)
 
 
-def _waiting_error(message: str, delay: timedelta = _RETRY_DELAY) -> ApplicationError:
+def waiting_error(message: str, delay: timedelta = _RETRY_DELAY) -> ApplicationError:
     """Build the retryable failure of an activity that waits for another saga."""
     return ApplicationError(message, FailedAttempt(state=None), type="WaitingForSaga", next_retry_delay=delay)
-
-
-def create_lock_activities(runtime: WorkerRuntime) -> Sequence[Any]:
-    """Return the activities for a worker to register."""
-    poll_slot = asyncio.Lock()
-
-    @activity.defn(name=WAIT_FOR_LOCKS_ACTIVITY.name)
-    async def wait_for_locks(request: LockRequest) -> None:
-        await _LockWaiter(runtime, request).wait(poll_slot)
-
-    @activity.defn(name=CHECK_ONCE_ACTIVITY.name)
-    async def check_once(params: OnceInput) -> OnceResult:
-        return await _check_once(runtime, params)
-
-    return wait_for_locks, check_once
-
-
-class _LockWaiter:
-    """One attempt of the activity that waits for locks.
-
-    `wait` makes the request. If it has to queue, the activity frees its slot through asynchronous completion, and a
-    background task polls the ledger. That task completes the activity, or fails it so that Temporal starts the next
-    attempt. Only `wait` rejects a request. The timeout counts from when the activity was first scheduled.
-    """
-
-    def __init__(self, runtime: WorkerRuntime, request: LockRequest) -> None:
-        self._runtime = runtime
-        self._request = request
-        key = make_effect_key(request.saga, request.requester)
-        self.address = EffectAddress(runtime.ledger_saga_id(request.saga), request.epoch, key, ())
-        info = activity.info()
-        self._started = time.monotonic()
-        self._scheduled = self._started - (info.started_time - info.scheduled_time).total_seconds()
-
-    @property
-    def has_timed_out(self) -> bool:
-        return time.monotonic() >= self._scheduled + self._request.timeout
-
-    async def wait(self, poll_slot: asyncio.Lock) -> None:
-        """Return or fail if the request is decided. Otherwise continue in the background, without an activity slot."""
-        blocked = await self.acquire_after_recovery()
-        if blocked is None:
-            return
-        if blocked.reason in _REMEDIES or self.has_timed_out:
-            await self._runtime.ledger.withdraw_request(self.address)
-            raise permanent_error(self._format_rejection(blocked), type="LockUnavailable")
-        task = asyncio.create_task(self._complete_later(blocked, poll_slot))
-        self._runtime.background_tasks.add(task)
-        task.add_done_callback(self._runtime.background_tasks.discard)
-        activity.raise_complete_async()
-
-    async def acquire_after_recovery(self) -> Blocked | None:
-        """Make the request. A blocker whose workflow has completed is committed first, so even fail-fast succeeds."""
-        blocked = await self._acquire()
-        recovered: set[str] = set()
-        # Recovery is left to the first waiter for one attempt only, because its workflow may have ended too.
-        is_overdue = activity.info().attempt > 1 or self.has_timed_out
-        while blocked and blocked.saga not in recovered:
-            if blocked.ahead and not is_overdue:
-                break
-            recovered.add(blocked.saga)
-            await _recover_blocker(self._runtime, blocked)
-            blocked = await self._acquire()
-        return blocked
-
-    async def _acquire(self) -> Blocked | None:
-        request = self._request
-        ledger = self._runtime.ledger
-        with fail_on_takeover():
-            return await _call_as_current_execution(
-                request.saga,
-                lambda replaces: ledger.acquire(
-                    self.address,
-                    request.resources,
-                    take=request.take,
-                    replaces=replaces,
-                    labels=request.labels,
-                ),
-            )
-
-    async def _complete_later(self, blocked: Blocked, poll_slot: asyncio.Lock) -> None:
-        """Complete the activity once the request is granted. Leave any other outcome to the next attempt."""
-        handle = get_client().get_async_activity_handle(task_token=activity.info().task_token)
-        remaining: Blocked | None = blocked
-        try:
-            with suppress(LedgerError, RPCError, ApplicationError):
-                remaining = await self._poll(blocked, poll_slot)
-        finally:  # also at shutdown, so that another worker continues immediately
-            with suppress(RPCError):  # the activity was cancelled, or it times out and is retried
-                # The time-skipping server garbles an empty result. Its next attempt finds the request granted.
-                if remaining is None and not await is_time_skipping(get_client()):
-                    await handle.complete(rpc_timeout=TIMINGS.lock_response_timeout)
-                else:
-                    failure = _waiting_error(self._describe(remaining or blocked), timedelta(milliseconds=1))
-                    await handle.fail(failure, rpc_timeout=TIMINGS.lock_response_timeout)
-
-    async def _poll(self, blocked: Blocked, poll_slot: asyncio.Lock) -> Blocked | None:
-        """Poll until the request is granted, and return None. Return the blocker if this attempt stops waiting first.
-
-        Polls are most frequent at the head of a moving queue. `poll_slot` makes all waiters of a worker share one
-        connection for them.
-        """
-        end = min(self._started + TIMINGS.lock_watch_seconds, self._scheduled + self._request.timeout)
-        moved_at = self._scheduled
-        recovered_at = self._started
-        while blocked.reason not in _REMEDIES:
-            now = time.monotonic()
-            if now >= end:
-                break
-            await asyncio.sleep(min(_compute_poll_interval(blocked, now - moved_at), end - now))
-            async with poll_slot:
-                current = await self._runtime.ledger.poll_request(self.address)
-            # Only the first waiter checks whether the blocker's workflow has ended.
-            if current and not current.ahead:
-                is_due = now - recovered_at > TIMINGS.lock_holder_recovery_seconds
-                if is_due or current.state is SagaState.SEALED:
-                    recovered_at = now
-                    await _recover_blocker(self._runtime, current)
-                    current = await self._runtime.ledger.poll_request(self.address)
-            if current is None:  # a poll only reads, so the locks have yet to be taken
-                current = await self._acquire()
-            if current is None:
-                return None
-            if current != blocked:
-                moved_at = now
-            blocked = current
-        return blocked
-
-    def _describe(self, blocked: Blocked) -> str:
-        return _describe_blocker(self._runtime, blocked, self._request.resources)
-
-    def _format_rejection(self, blocked: Blocked) -> str:
-        if blocked.reason in _REMEDIES:
-            return f"{self._describe(blocked)}. Nothing was sent. {_REMEDIES[blocked.reason]}"
-        command = "rescind locks" if blocked.path else "rescind unresolved"
-        return (
-            f"{self._describe(blocked)}, and lock_timeout has passed. Nothing was sent. Check `{command}` and start "
-            "again"
-        )
-
-
-def _compute_poll_interval(blocked: Blocked, seconds_since_move: float) -> float:
-    """Return the seconds until a waiter's next poll, which grow while its queue stands still and with its position."""
-    interval = min(TIMINGS.min_lock_poll_seconds + seconds_since_move / 20, TIMINGS.max_lock_poll_seconds)
-    return interval + blocked.ahead * TIMINGS.lock_poll_seconds_per_waiter
-
-
-async def _check_once(runtime: WorkerRuntime, params: OnceInput) -> OnceResult:
-    """Return the earlier sagas with this workflow ID that forbid a repetition.
-
-    For `once=True`, the first check does not register the saga, so that a rejected saga does not appear as the workflow
-    ID's newest. A request for no locks then registers it, and the second check finds what a predecessor did in between.
-    """
-    request = LockRequest(**params.model_dump(exclude={"once"}), requester="once", resources=(), take=True)
-    waiter = _LockWaiter(runtime, request)
-    if params.once is False:
-        return OnceResult(sagas=[], is_of_retry=True)
-    if params.once is None:
-        result = await check_earlier_attempts(runtime, params.saga)
-        if result.is_undecided and not waiter.has_timed_out:
-            raise _waiting_error(_BLOCKER_MESSAGES[BlockReason.PREDECESSOR].format(saga=result.sagas[0]))
-        return result
-    result = await _find_earlier_effects(runtime, waiter)
-    if result.sagas:
-        return result
-    await waiter.acquire_after_recovery()  # from now on, a predecessor's delayed first step is rejected
-    return await _find_earlier_effects(runtime, waiter)
-
-
-async def _find_earlier_effects(runtime: WorkerRuntime, waiter: _LockWaiter) -> OnceResult:
-    """Return the earlier sagas whose effects may remain. While one is undecided, retry until the waiter times out."""
-    ledger = runtime.ledger
-    address = waiter.address
-    if blocked := await ledger.poll_request(address):
-        await _recover_blocker(runtime, blocked)
-        blocked = await ledger.poll_request(address)
-    if blocked and blocked.reason is BlockReason.PREDECESSOR:
-        undecided: str | None = strip_namespace(blocked.saga)
-    else:
-        undecided = await _find_running_undo(await ledger.earlier_outcomes(address.saga))
-    if undecided:
-        reason = f"the earlier saga {undecided} with this workflow ID is unfinished or being undone, or may still be"
-        if not waiter.has_timed_out:
-            raise _waiting_error(reason)
-        return OnceResult(
-            sagas=[undecided], reason=f"{reason}. Nothing was done. Start again once it has ended"
-        )
-    outcomes = await ledger.earlier_outcomes(address.saga)  # again, because an undo may just have ended
-    sagas = [strip_namespace(outcome.saga) for outcome in outcomes]
-    completed = [strip_namespace(outcome.saga) for outcome in outcomes if outcome.completed]
-    if completed or not sagas:
-        return OnceResult(sagas=completed)
-    return OnceResult(
-        sagas=sagas,
-        reason=f"the earlier saga {sagas[0]} with this workflow ID was not fully undone. Nothing was done. Undo its "
-        "remaining steps (see `rescind unresolved`) or use another workflow ID",
-    )
-
-
-async def _find_running_undo(outcomes: Sequence[EarlierOutcome]) -> str | None:
-    """Find an undo that the ledger may not show yet, for example because it waits for approval."""
-    for saga in (strip_namespace(outcome.saga) for outcome in outcomes):
-        if await _workflow_status.is_workflow_open(get_client(), undo_id(saga)):
-            return saga
-    return None
 
 
 def format_conflict(saga: str, tool: AnyTool | None) -> str:

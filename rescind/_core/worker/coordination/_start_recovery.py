@@ -384,7 +384,5 @@ class SagaRecovery:
         name = strip_namespace(saga.saga)
         with suppress(TimeoutError):
             history = await read_saga_history(self.client, name, None, TIMINGS.caller_query_timeout)
-            return bool(
-                history.untracked_calls or history.final_seal or history.pivots or history.completions
-            )
+            return any((history.untracked_calls, history.final_seal, history.pivots, history.completions))
         return True

@@ -81,13 +81,13 @@ from rescind._core.worker.forward._forward_state import ForwardState
 from rescind._core.worker.forward._scheduled_calls import read_scheduled_call
 from rescind._core.worker.internal._approvals import require_valid_approval
 from rescind._core.worker.lookup._call_failures import CallFailures
+from rescind._core.worker.lookup._fingerprints import identify_plainly
 from rescind._core.worker.lookup._late_requests import compute_default_wait, describe_wait
 from rescind._core.worker.lookup._lookup import (
     NO_SIGHTING,
     Sighting,
     compare_systems,
     doubt_if_taken,
-    identify_plainly,
     look_up,
     look_up_within,
     name_system,

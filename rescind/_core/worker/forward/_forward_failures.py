@@ -34,13 +34,8 @@ from typing import Any, NoReturn
 from pydantic import JsonValue
 from temporalio.exceptions import ApplicationError, RetryState, TimeoutType
 
-from rescind._core.adapters._declines import (
-    OwnError,
-    classify_call_error,
-    describe_for_advice,
-    is_denial,
-    is_inconclusive,
-)
+from rescind._core.adapters._decline_advice import OwnError, describe_for_advice
+from rescind._core.adapters._declines import classify_call_error, is_denial, is_inconclusive
 from rescind._core.adapters._lookup import contradict_baseline, parse_baseline
 from rescind._core.adapters._step_kind import TOOL_KIND
 from rescind._core.contract._errors import RescindError, error_if_serializable, get_cause_message

@@ -29,13 +29,9 @@ from rescind._core.protocol._payloads import (
 from rescind._core.protocol._states import RecordState
 from rescind._core.worker.coordination._isolation import build_step_isolation
 from rescind._core.worker.forward._forward_state import ForwardState, retry_ledger_call
+from rescind._core.worker.lookup._fingerprints import compute_fingerprint, detect_fingerprint, is_unchecked_id
 from rescind._core.worker.lookup._late_requests import describe_return
-from rescind._core.worker.lookup._lookup import (
-    compute_fingerprint,
-    detect_fingerprint,
-    is_unchecked_id,
-    reject_undone_effect,
-)
+from rescind._core.worker.lookup._lookup import reject_undone_effect
 from rescind._core.worker.lookup._reused_names import is_checked_after_purge
 from rescind._core.worker.runtime import _failures
 from rescind._core.worker.runtime._attempt import AttemptContext

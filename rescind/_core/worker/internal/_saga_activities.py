@@ -73,7 +73,7 @@ from rescind._core.temporal_reads._workflow_status import (
     may_have_run_without_plugin,
     query_untracked_calls,
 )
-from rescind._core.worker.coordination._isolation import create_lock_activities
+from rescind._core.worker.coordination._lock_activities import create_lock_activities
 from rescind._core.worker.coordination._start_recovery import retry_cleared_conflicts, send_notice
 from rescind._core.worker.internal._pivot_activities import create_pivot_activities
 from rescind._core.worker.internal._queue_checks import create_queue_checks

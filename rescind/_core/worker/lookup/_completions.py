@@ -26,10 +26,10 @@ from pydantic import JsonValue
 from pydantic_core import from_json
 from temporalio import activity
 
-from rescind._core.adapters._declaration import get_adapter
+from rescind._core.adapters._activity_adapter import get_adapter
+from rescind._core.adapters._encoding import decode_value, get_payload_converter
 from rescind._core.adapters._lookup import parse_baseline
 from rescind._core.adapters._result_checks import is_failure
-from rescind._core.adapters._signature import decode_value, get_payload_converter
 from rescind._core.contract._models import Applied
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._step_row import Fenced, RecordedStep

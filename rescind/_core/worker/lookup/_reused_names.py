@@ -28,8 +28,9 @@ from rescind._core.contract._models import Call, Receipt
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._results import EffectAddress
+from rescind._core.worker.lookup._fingerprints import identify_effect
 from rescind._core.worker.lookup._late_requests import get_repeat_delay
-from rescind._core.worker.lookup._lookup import Sighting, identify_effect
+from rescind._core.worker.lookup._lookup import Sighting
 from rescind._core.worker.runtime._attempt import get_activity_state
 from rescind._core.worker.runtime._tool_values import UnreadableStepError, read_receipt, to_stored_step
 

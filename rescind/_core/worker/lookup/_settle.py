@@ -17,7 +17,7 @@ If the lookup finds a partial effect, such as a payment that awaits its confirma
 failed. The stored fact `is_pending` and `StepResult.is_pending` say only that, with or without a pivot.
 
 `Fenced.is_pending` is narrower, and is what *pending* means below: the saga is also open and past its pivot, and the
-step's undo has not begun. `is_pending` in `ledger/sql/pivot.sql` adds these conditions. Here, only
+step's undo has not begun. `is_pending` in `ledger/sql/pivot_state.sql` adds these conditions. Here, only
 `_recheck_pending_step` changes the record of such a step.
 """
 
@@ -29,8 +29,8 @@ from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
 from rescind._core._timings import TIMINGS
-from rescind._core.adapters._declaration import get_adapter
-from rescind._core.adapters._declines import OwnError, format_advice
+from rescind._core.adapters._activity_adapter import get_adapter
+from rescind._core.adapters._decline_advice import OwnError, format_advice
 from rescind._core.adapters._step_kind import get_step_kind, is_remote_tool
 from rescind._core.contract._errors import truncate_and_escape, truncate_text
 from rescind._core.contract._models import Applied, Call, Unknown
@@ -51,6 +51,7 @@ from rescind._core.protocol._payloads import (
     FailedAttempt,
     Recheck,
     SettleInput,
+    StepOrigin,
     StepRef,
     StepResult,
     get_changed_flag,
@@ -68,12 +69,12 @@ from rescind._core.worker.lookup._completions import (
     read_completion,
     report_completion,
 )
+from rescind._core.worker.lookup._fingerprints import fingerprint_found_effect
 from rescind._core.worker.lookup._late_requests import compute_default_wait, describe_wait
 from rescind._core.worker.lookup._lookup import (
     NO_SIGHTING,
     Sighting,
     doubt_if_taken,
-    fingerprint_found_effect,
     look_up_outcome,
     read_declaration,
 )
@@ -481,7 +482,7 @@ async def _decide_outcome(
             return _Verdict(RecordState.APPLIED, given_result, fingerprint=fingerprint, is_completed=True)
         if lacks_effective_attempt(fenced):  # whatever the lookup finds is not the step's to undo
             action = Action.NO_EFFECT
-    elif given_result is None and origin and origin.stores_old_value and fenced.before is None:
+    elif given_result is None and _lacks_old_value(origin, fenced.before):
         action = Action.NO_EFFECT  # no attempt got as far as its call, and the fence now stops them all
     match action:
         case Action.WAIT:
@@ -504,6 +505,11 @@ async def _decide_outcome(
         case _:
             reason = f"{add_version_note(inspection.doubt, origin)}{inspection.advice}"
             return _Verdict(RecordState.IN_DOUBT, reason=reason)
+
+
+def _lacks_old_value(origin: StepOrigin | None, before: object) -> bool:
+    """Return whether a step that stores the old value before its call has not done so."""
+    return bool(origin and origin.stores_old_value) and before is None
 
 
 async def _may_have_forgotten_key(

@@ -17,8 +17,8 @@ from temporalio.common import RawValue
 from temporalio.converter import ActivitySerializationContext
 
 from rescind._core._timings import TIMINGS
+from rescind._core.adapters._encoding import encode_value, get_payload_converter
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
-from rescind._core.adapters._signature import encode_value, get_payload_converter
 from rescind._core.ledger._errors import TakenOver
 from rescind._core.protocol._payloads import MAX_PAYLOAD_BYTES
 from rescind._core.protocol._remote_calls import FinishRemoteInput

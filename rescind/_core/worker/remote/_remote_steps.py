@@ -23,7 +23,8 @@ from temporalio.client import WorkflowFailureError
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._activity_context import get_explicit_undo
-from rescind._core.adapters._declines import OwnError, quotes_lost_response
+from rescind._core.adapters._decline_advice import OwnError
+from rescind._core.adapters._declines import quotes_lost_response
 from rescind._core.adapters._lookup import contradict_baseline, dump_baseline
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS, RemoteDeclaration
 from rescind._core.adapters._result_checks import is_failure, quote_value
@@ -43,13 +44,9 @@ from rescind._core.temporal_reads._workflow_status import describe_workflow_or_n
 from rescind._core.worker.coordination._step_notices import report_unused_completion
 from rescind._core.worker.forward._forward import ForwardAttempt
 from rescind._core.worker.lookup._call_failures import CallFailures
+from rescind._core.worker.lookup._fingerprints import compute_fingerprint, is_unchecked_id
 from rescind._core.worker.lookup._late_requests import describe_return
-from rescind._core.worker.lookup._lookup import (
-    Sighting,
-    compute_fingerprint,
-    is_unchecked_id,
-    reject_undone_effect,
-)
+from rescind._core.worker.lookup._lookup import Sighting, reject_undone_effect
 from rescind._core.worker.lookup._outages import LookupFailed
 from rescind._core.worker.lookup._reused_names import is_checked_after_purge
 from rescind._core.worker.remote._call_events import fetch_call_events, is_first_attempt

@@ -25,7 +25,7 @@ from typing import Any
 from temporalio.worker import ActivityInboundInterceptor, ActivityOutboundInterceptor, ExecuteActivityInput
 
 from rescind._core.adapters._activity_context import AttemptContext, override_info
-from rescind._core.adapters._signature import AnyFunction, get_function_name, is_async
+from rescind._core.adapters._functions import AnyFunction, get_function_name, is_async
 from rescind._core.contract._tool import AnyTool
 from rescind._core.worker.runtime._attempt import get_activity_state
 from rescind._core.worker.runtime._failures import TooLate, sanitize_error_messages

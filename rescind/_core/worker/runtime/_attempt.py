@@ -30,8 +30,8 @@ from temporalio.worker import ActivityInboundInterceptor, ActivityOutboundInterc
 from rescind._core.adapters._activity_context import AttemptContext as AttemptContext  # noqa: PLC0414  (re-exported)
 from rescind._core.adapters._activity_context import get_current_attempt, wait_if_awaitable
 from rescind._core.adapters._activity_context import set_current_attempt as set_current_attempt  # noqa: PLC0414  (re-exported)
+from rescind._core.adapters._functions import is_async
 from rescind._core.adapters._lookup import parse_baseline
-from rescind._core.adapters._signature import is_async
 from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.contract._errors import truncate_and_escape
 from rescind._core.contract._sensitive import track_secrets

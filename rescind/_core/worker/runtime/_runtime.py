@@ -103,7 +103,7 @@ class WorkerRuntime:
         ledger_options: Further arguments of `WorkerLedger`. The plugin sets them before `open_for_worker`.
         broken_lookups: The tools whose lookup has outlasted a wait. `_outages.py` adds a tool, and `_lookup.py` removes
             it when its lookup works again.
-        background_tasks: The waits for locks that `_isolation.py` continues after their activity has returned. They are
+        background_tasks: The waits that `_lock_activities.py` continues after their activity has returned. They are
             cancelled when the last worker stops.
         worker_executor: The pool that replaces Rescind's own, if any. `adopt_executor` sets it on one worker's copy of
             the runtime.

@@ -67,7 +67,7 @@ from rescind._core.worker.coordination._step_notices import (
     report_unguarded_repeat,
     report_unrepeated_undo,
 )
-from rescind._core.worker.lookup import _late_requests, _lookup
+from rescind._core.worker.lookup import _fingerprints, _late_requests, _lookup
 from rescind._core.worker.lookup._key_use import KeyDoubt
 from rescind._core.worker.lookup._lookup import NO_SIGHTING, Sighting
 from rescind._core.worker.lookup._reused_names import (
@@ -419,7 +419,7 @@ class Compensation:
         return self._identify(self._receipt.result)
 
     def _identify(self, result: Any) -> str | None:
-        return _lookup.identify_effect(self._tool, self._receipt.call.request, result)
+        return _fingerprints.identify_effect(self._tool, self._receipt.call.request, result)
 
     async def _add_twin(self, facts: UndoFacts, sighting: Sighting) -> UndoFacts:
         """Add `has_twin`: whether another saga accounts for an effect that a lookup by arguments has found late."""
@@ -436,7 +436,8 @@ class Compensation:
         """Note whether a key's age can explain why an effect is gone that outlasted the last attempt."""
         has_vanished = self._stored.was_seen_last and sighting.finding is Finding.NOTHING
         is_by_key = self._is_adapted and sighting.before is None
-        if has_vanished and is_by_key and not (self._stored.undo or self._stored.was_with_operator):
+        has_other_explanation = self._stored.undo or self._stored.was_with_operator
+        if has_vanished and is_by_key and not has_other_explanation:
             self._is_old = await self._calls.fetch_call_age() > TIMINGS.key_lifetime_seconds
 
     async def _record_key_use(self, sighting: Sighting, facts: UndoFacts) -> None:

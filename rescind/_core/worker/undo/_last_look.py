@@ -27,7 +27,7 @@ from temporalio.exceptions import ApplicationError, WorkflowAlreadyStartedError
 from temporalio.service import RPCError
 
 from rescind._core._timings import TIMINGS
-from rescind._core.adapters._declaration import get_adapter
+from rescind._core.adapters._activity_adapter import get_adapter
 from rescind._core.adapters._lookup import parse_baseline
 from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.contract._models import Applied, Receipt
@@ -47,7 +47,7 @@ from rescind._core.protocol._system_workflows import (
     last_look_id,
 )
 from rescind._core.worker.coordination._step_notices import report_late_effect
-from rescind._core.worker.lookup import _lookup
+from rescind._core.worker.lookup import _fingerprints, _lookup
 from rescind._core.worker.lookup._lookup import Sighting
 from rescind._core.worker.lookup._reused_names import has_generated_id, iter_values, list_generated_ids
 from rescind._core.worker.runtime import _tool_values
@@ -256,10 +256,10 @@ def _has_same_effect(tool: AnyTool, found: Receipt[Any, Any], step: _LaterStep) 
     if later is None or (ids and not tool.effect_id):
         return False
     request = found.call.request
-    identity = _lookup.identify_effect(tool, request, found.result)
+    identity = _fingerprints.identify_effect(tool, request, found.result)
     # A compensation without arguments names nothing, so all of its steps would have the same identity.
     if identity and (tool.effect_id or get_step_kind(tool).describe_undo(request, found.result)):
-        return identity == _lookup.identify_effect(tool, later.call.request, later.result)
+        return identity == _fingerprints.identify_effect(tool, later.call.request, later.result)
     return bool(later.call.request == request)
 
 

@@ -21,8 +21,9 @@ from rescind._core.ledger._errors import LedgerUnavailable
 from rescind._core.protocol._evidence import Finding
 from rescind._core.protocol._payloads import LateLook, StepFacts, UndoInput
 from rescind._core.protocol._undo_facts import UndoFacts
+from rescind._core.worker.lookup._fingerprints import identify_effect
 from rescind._core.worker.lookup._late_requests import compute_lag
-from rescind._core.worker.lookup._lookup import Sighting, identify_effect
+from rescind._core.worker.lookup._lookup import Sighting
 from rescind._core.worker.lookup._reused_names import has_generated_id
 from rescind._core.worker.runtime._runtime import WorkerRuntime
 from rescind._core.worker.undo._undo_errors import build_ledger_wait
@@ -34,8 +35,10 @@ _RUN_END_RESERVE = timedelta(seconds=10)
 def compute_unseen_lag(tool: AnyTool, stored: StepFacts) -> float:
     """Return for how long after this attempt's start a compensated effect that no lookup has shown may still show."""
     returned = stored.undo
-    if returned is None or returned.was_seen or returned.was_blind or has_state(tool):
-        return 0  # the effect has already shown, or the lookup may never show it
+    if returned is None or returned.was_seen:
+        return 0
+    if returned.was_blind or has_state(tool):
+        return 0  # the lookup may never show the effect
     return compute_lag(tool, stored.returned_at)
 
 

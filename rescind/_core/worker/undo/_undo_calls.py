@@ -14,7 +14,7 @@ from pydantic import JsonValue
 from temporalio import activity
 
 from rescind._core.adapters._activity_context import ExplicitUndoCall, ProvidedKey, ReadDelays
-from rescind._core.adapters._signature import encode_value, get_payload_converter
+from rescind._core.adapters._encoding import encode_value, get_payload_converter
 from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.contract._errors import truncate_and_escape
 from rescind._core.contract._models import Call, Receipt, Restoration, UndoReason

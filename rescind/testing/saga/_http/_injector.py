@@ -10,7 +10,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from rescind._core.adapters._signature import AnyFunction, is_async
+from rescind._core.adapters._functions import AnyFunction, is_async
 from rescind._core.worker.runtime._attempt import get_activity_state
 from rescind.evidence import Unproven
 from rescind.testing.saga._http._requests import LOST_RESPONSES, Failure, Injection, Request

@@ -18,7 +18,8 @@ from temporalio.exceptions import ApplicationError
 
 from rescind import ToolRefused, idempotency_key, undoable
 from rescind._core.adapters._catch_alls import find_catch_alls
-from rescind._core.adapters._declines import classify_call_error, format_stall_advice
+from rescind._core.adapters._decline_advice import format_stall_advice
+from rescind._core.adapters._declines import classify_call_error
 from rescind._core.worker.coordination._isolation import format_conflict
 from rescind.evidence import REFUSED
 from rescind.tools.git import CREATE_BRANCH

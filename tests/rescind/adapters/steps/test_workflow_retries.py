@@ -10,7 +10,7 @@ from temporalio.exceptions import ApplicationError
 from rescind import Saga, SagaRefused, undoable
 from rescind._core.ledger._client import Ledger
 from rescind._core.protocol._locks import OnceInput
-from rescind._core.worker.coordination import _isolation, _workflow_retries
+from rescind._core.worker.coordination import _lock_activities, _workflow_retries
 from tests.rescind.adapters.steps.app import BODIES, SECOND, RunBody, call, get_outcome, pause, retries
 from tests.rescind.sagas import eventually
 
@@ -48,13 +48,13 @@ async def books(app):
 
 @pytest.fixture(params=["current worker", "worker that answers as for once=True"])
 def any_worker(request, monkeypatch):
-    check = _isolation._check_once
+    check = _lock_activities._check_once
 
     def check_without_option(runtime, params):
         return check(runtime, OnceInput(**params.model_dump(exclude={"once"})))
 
     if request.param != "current worker":
-        monkeypatch.setattr(_isolation, "_check_once", check_without_option)
+        monkeypatch.setattr(_lock_activities, "_check_once", check_without_option)
 
 
 async def do(word):

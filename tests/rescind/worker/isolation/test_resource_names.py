@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from rescind._core.adapters._detection import infer_record_name
+from rescind._core.adapters._record_names import infer_record_name
 from rescind._core.protocol._locks import normalize_resource_names, render_resources
 from tests.rescind.worker.isolation.club import TOOLS
 
