@@ -3,8 +3,8 @@
 Install Rescind's `langgraph` extra and the package for your model, such as `langchain-openai`. Bind
 `functions(TOOLS)` and `AgentOutcome` to the model, and let `add_tools` add the node that runs the model's calls. In the
 worker, add `LangGraphPlugin(graphs={"orders": graph})` from `temporalio.langgraph` to the client's plugins. Inside the
-saga, run the graph with `run_graph`. The repository has a complete program in `tests/docs/samples/`, in the files
-`order_graph.py.txt` and `with_langgraph.py.txt`.
+saga, run the graph with `run_graph`. The repository has a complete program in `docs/samples/agents/`, in the files
+`order_graph.py` and `with_langgraph.py`.
 
 The model reports success by calling `AgentOutcome`. If it ends with plain text instead, the saga is undone, so ask for
 that call in the model's instructions. If your model supports forced tool calls, also pass `tool_choice="any"` to

@@ -2,7 +2,7 @@
 
 A comment above a code block states how it is tested: `file: NAME` is part of a file that a test runs, `quoted: PATH`
 appears verbatim in another file, and `output: TEST` is printed by one of the page's tests. A link to a file in
-`samples/` counts as a `file` block if its text is a file's name.
+`docs/samples/` counts as a `file` block if its text is a file's name.
 """
 
 import os
@@ -32,8 +32,8 @@ def write_files(page: str, folder: Path) -> None:
     files: defaultdict[str, str] = defaultdict(str)
     for name, code in find_blocks(page, "file"):
         files[name] += code + "\n\n"
-    for name, path in re.findall(r"\[`(\w+\.py)`\]\(\.\./(tests/docs/samples/\S+?)\)", text(page)):
-        files[name] = text(path)
+    for name, path in re.findall(r"\[`(\w+\.py)`\]\((samples/\S+?)\)", text(page)):
+        files[name] = text(f"docs/{path}")
     for name, code in files.items():
         (folder / name).write_text(code, encoding="utf-8")
 

@@ -22,14 +22,12 @@ EXCEPTIONS: dict[str, dict[str, str]] = {}
 
 def list_quoted_samples(page: str) -> set[str]:
     return {
-        path
-        for path, _ in find_blocks(page, "quoted")
-        if re.fullmatch(r"tests/docs/samples/\w+.py.txt", path)
+        path for path, _ in find_blocks(page, "quoted") if re.fullmatch(r"docs/samples/\w+/\w+\.py", path)
     }
 
 
 def has_declaration(page: str) -> bool:
-    linked = re.findall(r"\(\.\./(tests/docs/samples/\w+.py.txt)\)", text(page))
+    linked = [f"docs/{path}" for path in re.findall(r"\((samples/\w+/\w+\.py)\)", text(page))]
     sources = [code for _, code in find_blocks(page, "file")] + [
         *map(text, [*linked, *list_quoted_samples(page)])
     ]
@@ -58,7 +56,7 @@ def test_compensations_of_a_page_are_simply_retried(page: str, tmp_path: Path) -
             re.sub(r"(?m)^undoable\((\w+)", lambda call: f"{call[1].upper()} = {call[0]}", steps.read_text())
         )
     for path in list_quoted_samples(page):
-        (tmp_path / Path(path).stem).write_text(text(path))
+        (tmp_path / Path(path).name).write_text(text(path))
     if page == "docs/example.md":  # its files go into the packages of the example application
         (tmp_path / "reports.py").write_text(dict(find_blocks(page, "file"))["activities/reports.py"])
     else:

@@ -63,7 +63,7 @@ async def test_booking(rescind_check_saga, rescind_test_ledger):
 @pytest.fixture
 def shop(project: Path, stack_environment: dict[str, str]) -> dict[str, str]:
     """Copy the Django project, and return its environment."""
-    shutil.copytree(ROOT / "tests/docs/samples/django_project", project, dirs_exist_ok=True)
+    shutil.copytree(ROOT / "docs/samples/django_project", project, dirs_exist_ok=True)
     dsn, _ = create_database(stack_environment)
     return stack_environment | {
         "SHOP_DSN": dsn,

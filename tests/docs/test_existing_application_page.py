@@ -47,7 +47,7 @@ def servers(request, tmp_path_factory) -> dict[str, str]:
 def application(tmp_path: Path) -> Path:
     """The guide's application after its changes."""
     write_files(PAGE, tmp_path)
-    (tmp_path / "bank.py").write_text(text("tests/docs/samples/bank.py.txt"))
+    (tmp_path / "bank.py").write_text(text("docs/samples/adoption/bank.py"))
     (tmp_path / "test_transfer.py").write_text(text("tests/docs/samples/transfer_tests.py.txt"))
     (tmp_path / "conftest.py").write_text(CONFTEST)
     return tmp_path
@@ -63,7 +63,7 @@ def test_tests_pass_before_the_adoption(application: Path, servers: dict[str, st
     (application / "pytest.ini").unlink()
     activities = next(code for name, code in find_blocks(PAGE, "file") if name == "activities.py")
     (application / "activities.py").write_text(activities)
-    (application / "workflows.py").write_text(text("tests/docs/samples/transfer_before.py.txt"))
+    (application / "workflows.py").write_text(text("docs/samples/adoption/transfer_before.py"))
     assert_passes(application, servers, "test_transfer.py")
 
 

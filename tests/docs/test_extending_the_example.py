@@ -66,7 +66,7 @@ def run_in(folder: Path, environment: dict[str, str], line: str) -> tuple[int, s
 
 def test_files_to_copy_import_nothing_private() -> None:
     blocks = [code for _, code in find_blocks("docs/example.md", "file")]
-    for code in [*blocks, text("tests/docs/samples/test_publish_report.py.txt")]:
+    for code in [*blocks, text("docs/samples/example/test_publish_report.py")]:
         assert not re.findall(r"(?m)^ *(?:from|import) .*\b_", code)
 
 

@@ -75,6 +75,6 @@ def test_invoice_is_sent_after_approval(project: Path, stack_environment: dict[s
 @pytest.mark.release
 @pytest.mark.timeout(600)
 def test_provider_declarations_pass_conformance_checks(tmp_path: Path) -> None:
-    (tmp_path / "test_providers.py").write_text(text("tests/docs/samples/providers.py.txt"))
+    (tmp_path / "test_providers.py").write_text(text("docs/samples/providers/providers.py"))
     process = run_pytest(tmp_path, "--tb=short")
     assert "8 passed" in process.stdout, process.stdout + process.stderr

@@ -154,7 +154,7 @@ def test_sample_steps_work_in_generated_project(tmp_path: Path) -> None:
     write_project(tmp_path)
     use_recipe(tmp_path, "stock", "reserve", "release")
     write_files("docs/approvals.md", tmp_path)
-    (tmp_path / "groups.py").write_text(text("tests/docs/samples/providers.py.txt"))
+    (tmp_path / "groups.py").write_text(text("docs/samples/providers/providers.py"))
     (tmp_path / "member.py").write_text(JOIN_THEN_FAIL)
     decision = text("docs/approvals.md").partition("```json\n")[2].partition("```")[0]
     (tmp_path / "test_recipes.py").write_text(f"{TESTS}\nDECISION = {decision}")

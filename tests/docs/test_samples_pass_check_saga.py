@@ -268,10 +268,9 @@ def test_program_passes_check_saga(name: str, tmp_path: Path) -> None:
 
 def list_programs(page: str) -> set[str]:
     """Return each workflow that a page shows, quotes or links to, and each other file with a declaration or a plan."""
-    paths = {
-        path for path, _ in find_blocks(page, "quoted") if not path.startswith(("rescind/_core/", "docs/"))
-    }
-    paths |= set(re.findall(r"tests/docs/samples/[\w/]+\.py(?:\.txt)?", text(page)))
+    quoted = {path for path, _ in find_blocks(page, "quoted")}
+    paths = {path for path in quoted if not path.startswith("rescind/_core/") and not path.endswith(".md")}
+    paths |= {f"docs/{path}" for path in re.findall(r"\((samples/[\w/]+\.py)\)", text(page))}
     sources = [
         *find_blocks(page, "file"),
         *((Path(path).name.removesuffix(".txt"), text(path)) for path in paths),

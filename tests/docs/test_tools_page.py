@@ -75,7 +75,7 @@ async def test_room_tool_is_graded_exact(tmp_path: Path, monkeypatch: pytest.Mon
 
 async def test_set_fields_sample(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A tool made of the sample's activities is graded exact."""
-    (tmp_path / "members.py").write_text(text("tests/docs/samples/members.py.txt"))
+    (tmp_path / "members.py").write_text(text("docs/samples/tools/members.py"))
     club = Club()
     monkeypatch.setitem(sys.modules, "club", club)
     monkeypatch.syspath_prepend(tmp_path)
@@ -97,7 +97,7 @@ async def test_early_answer_sample(
 ) -> None:
     """The caller has the failure while the compensation is still blocked, and a success after the commit."""
     write_files("docs/tools.md", tmp_path)
-    (tmp_path / "repricing.py").write_text(text("tests/docs/samples/repricing.py.txt"))
+    (tmp_path / "repricing.py").write_text(text("docs/samples/recipes/repricing.py"))
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
     with closing(sqlite3.connect("prices.sqlite")) as db, db:

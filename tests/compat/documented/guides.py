@@ -26,9 +26,9 @@ def read_pages() -> str:
 
 def _list_sample_files() -> Iterator[Path]:
     yield from _PROJECT.glob("*.py.txt")
-    for link in set(re.findall(r"\]\((?:\.\./)*(tests/docs/samples/[^)#]+)", read_pages())):
-        path = ROOT / link
-        yield from [*path.rglob("*.py"), *path.rglob("*.py.txt")] if path.is_dir() else [path]
+    for link in set(re.findall(r"\]\((?:docs/)?(samples/[^)#]+)", read_pages())):
+        path = ROOT / "docs" / link
+        yield from path.rglob("*.py") if path.is_dir() else [path]
 
 
 @cache

@@ -48,5 +48,5 @@ class SagaTest(TransactionTestCase):
             temporal=os.environ["TEMPORAL_ADDRESS"],
             plugins=[RescindPlugin(sweeping=None, strict_sandbox=True)],
         )
-        print(report.require())  # noqa: T201  (the table of faults)
+        print(report.require())
         assert not [point for point in report.points if point.found == RunVerdict.TOLD]

@@ -4,8 +4,19 @@ from contextlib import closing
 from pydantic import BaseModel
 from temporalio import activity
 
-from rescind import Absent, Applied, Call, Receipt, Request, Restoration, Result, Tool, Unknown
-from rescind import remember_blocking, remembered
+from rescind import (
+    Absent,
+    Applied,
+    Call,
+    Receipt,
+    Request,
+    Restoration,
+    Result,
+    Tool,
+    Unknown,
+    remember_blocking,
+    remembered,
+)
 from rescind.evidence import Conflict, NothingHappened, Refused
 
 

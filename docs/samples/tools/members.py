@@ -10,8 +10,19 @@
 from temporalio import activity
 
 from club import read_member, update_member  # your client
-from rescind import Absent, Applied, Call, Receipt, Request, Restoration, Result, Unknown
-from rescind import SetFields, remember, remembered
+from rescind import (
+    Absent,
+    Applied,
+    Call,
+    Receipt,
+    Request,
+    Restoration,
+    Result,
+    SetFields,
+    Unknown,
+    remember,
+    remembered,
+)
 
 
 class ChangePlan(Request):

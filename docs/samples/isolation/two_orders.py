@@ -49,7 +49,7 @@ async def main() -> int:
     client = await connect(plugins=[RescindPlugin()])
     async with Worker(client, task_queue="ada", workflows=[Order], activities=[set_address]):
         first = await client.start_workflow(Order.run, "Oslo", id="ada-1", task_queue="ada")
-        while addresses["ada"] == "Rome":
+        while addresses["ada"] == "Rome":  # noqa: ASYNC110 - the fake provider has no events
             await asyncio.sleep(0.1)
         second = await client.start_workflow(Order.run, "Paris", id="ada-2", task_queue="ada")
         await asyncio.gather(first.result(), second.result(), return_exceptions=True)

@@ -4,12 +4,12 @@ import asyncio
 from concurrent.futures import ThreadPoolExecutor
 
 from django.core.management.base import BaseCommand
-from shop.steps import ACTIVITIES
-from shop.workflows import Buy
 from temporalio.worker import Worker
 
 from rescind import RescindPlugin
 from rescind.cli import connect
+from shop.steps import ACTIVITIES
+from shop.workflows import Buy
 
 
 async def run_worker() -> None:
