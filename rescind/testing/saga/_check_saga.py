@@ -91,6 +91,24 @@ async def check_saga(
     three failures deep, but the check cannot know whether the fallback is intended. An effect belongs to the steps
     that were running when it appeared. If several steps change one value, an alert for one of them may not excuse it.
 
+    A run that stops past a pivot passes if an operator was alerted. A run fails, even with an alert, if its rollback
+    undid an earlier step but left the pivot's effect, as with a valid ticket whose payment was refunded.
+
+    The runs that undo a saga after a retry, undo the first of two sagas, question a lookup or fail an HTTP request get
+    a line in the report only if they fail. The report's last line counts the others, and names each step in which the
+    check saw no HTTP request. A client's own backoff is not shortened, so it can add half a minute to a run.
+
+    Besides the limits in `docs/testing.md`, the check has these:
+
+    - A lookup that sees only a call's first write can pass if the call retries its later writes itself, or makes more
+      than three. Only a call's first two writes and its last are failed, and each is refused only once.
+    - In a call or a compensation, a read fails only if it looks like a write, as a GraphQL query does. So the check
+      misses a classifier on a call that polls with GET after its write.
+    - A step of `undoable_remote` gets no HTTP errors, and its lookup is not called directly. A Nexus call gets no
+      faults, although its effects are checked.
+    - If concurrent sagas of the workflow call the same activity, a fault may hit one saga twice and miss the other.
+      Also test each saga separately.
+
     A `WARN` line in the report does not fail the check. It says how to fix a weakness, such as these:
 
     - A step lists a general error, such as `Exception`, as proof that nothing happened.

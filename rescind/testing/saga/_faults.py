@@ -86,7 +86,10 @@ class Fault(StrEnum):
     - `LOOKUP_CONTRACT`, "lookup questioned": A lookup is called directly, before the workflow goes on. It must find
       nothing for a call that was never made, and find a call that has returned within `max_provider_delay`. If it
       searches by key and the compensation works, the call is then repeated under up to a hundred other keys. The lookup
-      must find the last of those calls, and all are compensated.
+      must find the last of those calls, and all are compensated. The repeats stop if the provider declines or ignores a
+      call, or never answers within 0.2 seconds. The run also fails if the lookup raises an error or returns `False` or
+      `[]` for "not found", gives a value of another type than the call's, takes another record for the call's effect,
+      or makes the effect itself.
     - `PENDING`, "never confirmed": A step's effect is never confirmed. The call gets one short attempt, and if it
       returns all the same, the workflow is cancelled. This needs a `World` with `keep_pending`.
     - `HTTP_ERROR`, "HTTP error": One request of an `undoable` step or a `Tool` fails inside its HTTP client, below the
@@ -99,6 +102,9 @@ class Fault(StrEnum):
       - A compensation's write gets a 503, or cannot connect. To test the last step's compensation, include `REGRETTED`
         or `CANCELLED`.
       - The call's response is lost, and the lookup gets a 503.
+
+      The fault reaches httpx, requests, aiohttp, boto3 and Stripe's SDK, also if a fake answers them in the test's
+      process, such as `httpx.MockTransport`, `responses` or moto's `mock_aws`.
 
       Every request counts as a write, except for GET, HEAD, OPTIONS and AWS's usual reads, such as `DescribeServices`.
       Of a function's writes, the first two and the last are failed. A 504 or 503 also answers the client's identical

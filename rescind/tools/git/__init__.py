@@ -17,7 +17,8 @@ By default, the aliases are the remotes of the worker's repository. The tools as
 seconds, so a later effect can be missed.
 
 Each branch has a marker under `refs/rescind/` on the remote. Only the undo removes it, so it outlives a branch that you
-delete. If the marker is missing or the new branch is protected, the undo needs an operator.
+delete. If the marker is missing or the new branch is protected, the undo needs an operator. Delete a marker only once
+you are sure that you will not undo its saga.
 """
 
 from rescind.tools._packages import guard_imports

@@ -48,6 +48,9 @@ the original. The result of this trial decides what happens to the migration:
 - If `down` does not bring back rows or values that existed before, the migration waits for approval.
 - If the scripts could change values in a table that is too large to compare, the migration waits for approval.
 
+Because of the trial, `up` and `down` can each run several times. Anything that PostgreSQL cannot roll back, such as a
+write through `dblink`, happens each time.
+
 Nothing that `up` left in the session reaches `down`, such as a setting, a temporary table or `currval`. The
 undo uses the trial's search path, time zone and similar settings, and at least its limit on scanned rows. A custom
 setting that `up` made is an empty string in both. `now()` is the same in `up` and the trial, but later in the undo.
@@ -55,7 +58,8 @@ setting that `up` made is an empty string in both. `now()` is the same in `up` a
 **Loss of data.** If the trial finds an unexpected loss of data, the migration waits for a person's approval, even if
 you listed it in `Saga(approved=...)`. The approver sees the loss, such as "all values in the column phone of
 public.client". Nothing is committed or locked meanwhile. If the loss has changed by the time of the approval, Rescind
-asks again. It does not enforce `restores="exact"` for a migration whose loss was approved.
+asks again. It does not enforce `restores="exact"` for a migration whose loss was approved. The approval request omits
+the other faults of `down`, such as a table that it forgets to drop, so read the script before you approve.
 
 If you expect a migration to lose data, declare that with
 `Migrate(..., restores="residue", difference="drops phone numbers")`. The step then needs approval before the trial,
@@ -82,6 +86,7 @@ restored the data by hand.
 - An object that the migration changes has been altered since, or `down` would drop a newer one, such as an index on an
   added column.
 - `down` would delete or overwrite later writes, bring back deleted rows, or set a sequence back over values in use.
+  Values that a default such as `now()` has generated for later rows count as writes, but a constant default does not.
 - `down` would change values that are already the originals, and other values of the migration are not. Rescind cannot
   tell a partial manual undo from an application that wrote an original value again.
 - `down` would drop a table or column that existed before `up`, and no loss was approved.

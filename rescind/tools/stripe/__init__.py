@@ -2,9 +2,9 @@
 
 The key comes from `RESCIND_STRIPE_API_KEY`, `stripe.api_key` or `STRIPE_API_KEY`. Stripe forgets idempotency keys after
 a day, so the tool uses a lookup. The undo of a paid invoice issues a credit note, which returns to the customer's
-balance what Stripe took from it and refunds the rest.
+balance what Stripe took from it and refunds the rest. For that undo, the key also needs permission to read refunds.
 
-A step's system is the account and its live or test mode. A restricted key needs no further permission. If Stripe does
+A step's system is the account and its live or test mode. A restricted key needs no permission for that. If Stripe does
 not name such a key's account, the system is "an unidentified Stripe account" with its API address and mode. All such
 keys then count as one system, and a rotation between one of them and a key whose account is named is a move.
 
