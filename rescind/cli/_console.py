@@ -63,11 +63,19 @@ def add_console_command(
         has changed since you opened its page, for example because a colleague
         resolved it, your decision is not sent. Reload the page and decide again.
 
-        The start page shows the 50 oldest cases of each kind, and the lists reload
-        every ten seconds.
+        The start page shows the 50 oldest cases of each kind. It keeps itself up to
+        date, as do the list of sagas and a saga's page, except while you fill in a
+        form. Without JavaScript, the start page and a running saga's page reload.
 
-        When you retry all steps of a tool, keep that page open. Leaving it stops the
-        remaining retries.
+        The search takes a reference, or all or part of an ID, and combines with the
+        filters. A part from the middle of an ID is sought among the newest 1,000
+        sagas that meet the filters.
+
+        A bulk action reaches only the steps that its preview listed, at most 5,000,
+        and reports a result for each. It skips those that have changed since. Keep
+        its page open, because leaving it stops the remaining retries. If a deploy
+        changes a step's arguments during the preview of a resume, you must confirm
+        a new preview.
 
         If a worker crashes during the preview of an undo, the page can take 150
         seconds to report the failure.

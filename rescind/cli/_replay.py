@@ -65,6 +65,9 @@ def add_replay_command(app: typer.Typer, ledger: Callable[[], str | None]) -> No
         The worker's program runs until it starts a worker. Instead of polling, each
         worker that exists by then replays the running workflows of its task queue, and
         the stopped ones that an operator may still resume. Exits with 3 if any would break.
+
+        The replay has the worker's own plugins, converter and interceptors. No activity
+        runs, but the program does everything that precedes the start of its worker.
         """
         run_program = prepare_program(program, arguments or ())
         with _reserve_stdout() as stdout:

@@ -82,6 +82,11 @@ def add_show_commands(
         For a saga with a saga key, as in `watch order-17~jan`, the command waits for
         the first step if the block with the key `jan` is open. If neither a worker
         nor the history shows that block, as after a typing mistake, it exits with 2.
+
+        If a workflow without a saga fails, the command exits with 1 although nothing
+        was undone. With --json, the outcome is then `incomplete`, the status is
+        `not_clean`, and `beside` lists the calls that remain. If a child of that
+        workflow ran a saga, the outcome is that saga's, so check `beside` too.
         """
         raise typer.Exit(asyncio.run(_watch_saga(connect, ledger(), saga, command, as_json=as_json)))
 
