@@ -108,7 +108,6 @@ CHECKED_BY = {
 NOT_CHECKED = {
     "It moves neither money nor stock.": {
         "agents": "notes.py",
-        "changes": "test_deploys.py",
         "evidence": "providers.py two_orders.py:Order",
         "isolation": "two_orders.py:Order tenants.py:SignUp",
         "mcp": "crm_workflow.py:RenameContact",

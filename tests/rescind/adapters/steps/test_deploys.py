@@ -11,6 +11,7 @@ from temporalio.contrib.pydantic import pydantic_data_converter
 from temporalio.exceptions import ActivityError
 from temporalio.testing import ActivityEnvironment
 
+from docs.samples.changes.upgrade import add_region
 from rescind import Call, Receipt, Request, Restoration, Result, Saga, Tool, undoable
 from rescind._core.adapters._lookup import compute_checksum
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
@@ -47,11 +48,6 @@ def build_tool(disks: set[str], fields: dict[str, Any], **options: Any) -> Tool[
         is_reversible=True,
         **options,
     )
-
-
-def add_region(_version: int, stored: dict[str, Any]) -> dict[str, Any]:
-    stored["request"]["region"] = "us"
-    return stored
 
 
 def test_lookup_checksum_covers_its_helpers() -> None:
