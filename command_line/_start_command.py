@@ -10,7 +10,7 @@ from typing import Annotated, Any, NoReturn
 import typer
 from pydantic import JsonValue
 from rich.console import Console
-from temporalio.client import WorkflowFailureError, WorkflowHandle
+from temporalio.client import WorkflowFailureError
 
 from command_line._suggestions import withhold_suggestion
 from command_line._workflow_arguments import read_arguments
@@ -19,7 +19,7 @@ from command_line.workflow_options import TaskQueueOption
 from rescind._operator._connection import RPC_TIMEOUT
 from rescind._temporal_compat import get_workflow_name, get_workflow_run_method, is_dynamic_workflow
 from rescind.cli import Again, ExitCode, Stopped
-from rescind.cli._start import start_and_follow
+from rescind.cli._start import WorkflowLaunch
 from rescind.cli._terminal import Text
 from rescind.parsing._suggestions import nearest
 
@@ -91,18 +91,12 @@ async def _run_workflow(
     name: str, arguments: list[JsonValue], workflow_id: str, task_queue: str, *, again: bool
 ) -> ExitCode:
     server, console = await connect_to_server(), Console()
-    handle: WorkflowHandle[Any, Any] = server.client.get_workflow_handle(workflow_id)
-
-    async def start() -> WorkflowHandle[Any, Any]:
-        nonlocal handle  # the result must be this run's, even if the ID is used again
+    launch = WorkflowLaunch(server, workflow_id, task_queue, COMMAND)
+    async with launch.guard_start(again=again):
         handle = await server.client.start_workflow(
             name, args=arguments, id=workflow_id, task_queue=task_queue, rpc_timeout=RPC_TIMEOUT
         )
-        return handle
-
-    code = await start_and_follow(
-        server, start, console, workflow_id=workflow_id, task_queue=task_queue, again=again, command=COMMAND
-    )
+    code = await launch.follow(handle, console)
     if code is not ExitCode.INTERRUPTED:
         with suppress(WorkflowFailureError):  # it is already reported
             text = json.dumps(await handle.result(), indent=2, ensure_ascii=False, default=repr)

@@ -1,6 +1,7 @@
 """Starts a saga's workflow after checking that a worker is available."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Any
 
@@ -67,9 +68,9 @@ async def start_with_memo(
     server: Server, order: StartOptions, console: Console, *, command: str, memo: dict[str, str] | None
 ) -> ExitCode:
     """Like `start`, and give the workflow a memo."""
-
-    async def start_workflow() -> WorkflowHandle[Any, Any]:
-        return await server.client.start_workflow(
+    launch = WorkflowLaunch(server, order.workflow_id, order.task_queue, command)
+    async with launch.guard_start(again=order.again):
+        handle = await server.client.start_workflow(
             order.workflow,
             order.argument,
             id=order.workflow_id,
@@ -79,52 +80,54 @@ async def start_with_memo(
             memo=memo,
             rpc_timeout=RPC_TIMEOUT,
         )
-
-    return await start_and_follow(
-        server,
-        start_workflow,
-        console,
-        workflow_id=order.workflow_id,
-        task_queue=order.task_queue,
-        again=order.again,
-        command=command,
-    )
+    return await launch.follow(handle, console)
 
 
-async def start_and_follow(
-    server: Server,
-    start_workflow: Callable[[], Awaitable[WorkflowHandle[Any, Any]]],
-    console: Console,
-    *,
-    workflow_id: str,
-    task_queue: str,
-    again: bool | None,
-    command: str,
-) -> ExitCode:
-    """Like `start`, for a caller that makes the `Client.start_workflow` call itself, with this ID and task queue."""
-    watch_command = format_watch_command(command, workflow_id)
-    await require_worker(server, task_queue)
-    if again is False:
-        await confirm_rerun(server, workflow_id, command=command)
-    try:
-        handle = await start_workflow()
-    except WorkflowAlreadyStartedError:
-        raise Stopped(
-            f"{workflow_id} is already running at {server.where}. Nothing was started, and the running "
-            f"workflow is unaffected. To watch it: {watch_command}",
-            ExitCode.BAD_INPUT,
-        ) from None
-    except RPCError as error:
-        raise _build_start_error(server, error, watch_command) from None
-    console.print(Text(f"Started {handle.id} on the task queue {task_queue!r}."), soft_wrap=True)
-    ended: list[FinishedSaga] = []
-    code = await follow_saga(server, handle, console, watch_command, command=command, on_end=ended.append)
-    is_unresolved = code is ExitCode.NOT_CLEAN and ended[0].has_saga
-    if is_unresolved and not ended[0].report.pivot:  # a pivot's report has its own command
-        console.print(
-            Text(await format_commands_after_run(server, ended[0].report.saga, command)), soft_wrap=True
+@dataclass(frozen=True, slots=True)
+class WorkflowLaunch:
+    """The two halves of `start`, for a caller that calls `Client.start_workflow` itself, with this ID and task queue.
+
+    `command` is how users invoke the program, for printed hints.
+    """
+
+    server: Server
+    workflow_id: str
+    task_queue: str
+    command: str
+
+    @property
+    def _watch_command(self) -> str:
+        return format_watch_command(self.command, self.workflow_id)
+
+    @asynccontextmanager
+    async def guard_start(self, *, again: bool | None) -> AsyncGenerator[None]:
+        """Check that the block may start the workflow, and raise `Stopped` if it may not or its start fails."""
+        await require_worker(self.server, self.task_queue)
+        if again is False:
+            await confirm_rerun(self.server, self.workflow_id, command=self.command)
+        try:
+            yield
+        except WorkflowAlreadyStartedError:
+            raise Stopped(
+                f"{self.workflow_id} is already running at {self.server.where}. Nothing was started, and the running "
+                f"workflow is unaffected. To watch it: {self._watch_command}",
+                ExitCode.BAD_INPUT,
+            ) from None
+        except RPCError as error:
+            raise _build_start_error(self.server, error, self._watch_command) from None
+
+    async def follow(self, handle: WorkflowHandle[Any, Any], console: Console) -> ExitCode:
+        """Show the started workflow's saga until it ends, and return the exit code for its outcome."""
+        console.print(Text(f"Started {handle.id} on the task queue {self.task_queue!r}."), soft_wrap=True)
+        ended: list[FinishedSaga] = []
+        code = await follow_saga(
+            self.server, handle, console, self._watch_command, command=self.command, on_end=ended.append
         )
-    return code
+        is_unresolved = code is ExitCode.NOT_CLEAN and ended[0].has_saga
+        if is_unresolved and not ended[0].report.pivot:  # a pivot's report has its own command
+            commands = await format_commands_after_run(self.server, ended[0].report.saga, self.command)
+            console.print(Text(commands), soft_wrap=True)
+        return code
 
 
 def format_static_summary(text: str) -> str:

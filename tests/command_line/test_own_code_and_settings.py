@@ -9,7 +9,7 @@ import pytest
 import typer
 
 from command_line._local_services import _has_boto3_client
-from command_line.starter_app import workflow_command
+from command_line.starter_app import add_workflow_command
 from command_line.worker_app import _list_provider_notes
 from embedded import environment
 from embedded._ignored_settings import list_ignored_settings_notes
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 def build_app(parse) -> typer.Typer:
     app = typer.Typer()
-    workflow_command(app, "own", parse)(lambda: None)
+    add_workflow_command(app, "own", parse, lambda: None)
     return app
 
 
