@@ -6,6 +6,8 @@ These rules then apply:
 - The saga cannot commit until the call has succeeded.
 - Between a pivot and the commit, the call raises `SagaRefused` if it would undo the pivot or an earlier step.
 - The call keeps its retry policy. If a retry may have refunded twice, the report marks the undo as `unverified`.
+- After a lost response, the call is repeated only if a rollback would repeat it. It waits for late requests for at most
+  half of its Schedule-To-Close timeout, and returns None if the lookup shows that the lost call has worked.
 - The call's timeout is raised to the step's `undo_timeout` if that is longer.
 - A cancellation or rollback stops the call's retries, but lets a running attempt finish.
 - A call to an activity in another service gets no heartbeat timeout. A Nexus operation gets the step's `undo_timeout`

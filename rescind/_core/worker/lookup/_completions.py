@@ -9,6 +9,15 @@ workflow passes that result to the settle activity, which treats the step as aft
    facts `is_confirmed` and `is_completed`.
 3. If the result cannot count, the step is settled as if nobody had completed it.
 
+The result cannot count in these cases:
+
+- It does not fit the activity's return type, or matches `failed_if`.
+- No worker has begun the step, or no worker polls its task queue.
+- The step has no lookup, and an attempt may run for more than another minute.
+- The lookup finds an effect that Rescind cannot use, such as a partial one, or one that may be somebody else's. Past a
+  pivot, a pending effect keeps the step waiting, and its alert does not mention the result.
+- There is an operator policy, because Temporal does not prove who has completed an activity.
+
 No lookup can check work that was done by hand, so each case sends one alert. The only exception is a completion that
 names the step's own effect, as when an operator has found the payment at the provider and passed on its ID.
 
