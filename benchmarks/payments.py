@@ -123,7 +123,7 @@ class Payments:
 
 @workflow.defn
 class PaymentsWithPivot(Payments):
-    """The saga of docs/first-saga.md, with more charges before its two irreversible steps."""
+    """The saga of docs/tutorial.md, with more charges before its two irreversible steps."""
 
     @workflow.run
     async def run(self, params: PaymentInput) -> None:

@@ -13,8 +13,8 @@ from tests.docs.test_pages import PAGES
 pytestmark = pytest.mark.release
 
 DECLARATION = re.compile(r"\bundoable(_remote|_tool)?\(")
-FRAGMENTS = {"docs/errors.md"}
-"""These pages show a declaration without its functions."""
+FRAGMENTS = {"docs/errors.md", "docs/send.md"}
+"""These pages show a declaration without its functions, or without a compensation."""
 
 EXCEPTIONS: dict[str, dict[str, str]] = {}
 """By page and tool, the reason why a compensation cannot be simply retried."""
@@ -40,7 +40,7 @@ def list_unretried(folder: Path, *patterns: str) -> set[str]:
         path for pattern in patterns for path in folder.glob(pattern) if DECLARATION.search(path.read_text())
     ]
     modules = [".".join(path.relative_to(folder).with_suffix("").parts) for path in paths]
-    environment = os.environ | {"BOOKINGS_URL": "sqlite://"}
+    environment = os.environ | {"BOOKINGS_URL": "sqlite://", "STRIPE_URL": "", "STRIPE_API_KEY": "unused"}
     verdicts = json.loads(run_python(folder, environment, "-m", "tests.docs.compensations", *modules))
     assert verdicts
     return {tool for tool, is_retried in verdicts.items() if not is_retried}

@@ -27,7 +27,7 @@ def assert_transcript(page: str, folder: Path, environment: dict[str, str]) -> N
         assert is_shown(shown, output), (command, output)
 
 
-@pytest.mark.parametrize("page", ["evidence", "isolation", "tools", "long-sagas", "other-services"])
+@pytest.mark.parametrize("page", ["create", "isolation", "tools", "long-sagas", "other-services"])
 def test_program_prints_shown_output(page: str, project: Path, stack_environment: dict[str, str]) -> None:
     for name in ("tools", page):
         write_files(f"docs/{name}.md", project)
@@ -75,6 +75,7 @@ def test_invoice_is_sent_after_approval(project: Path, stack_environment: dict[s
 @pytest.mark.release
 @pytest.mark.timeout(600)
 def test_provider_declarations_pass_conformance_checks(tmp_path: Path) -> None:
-    (tmp_path / "test_providers.py").write_text(text("docs/samples/providers/providers.py"))
+    write_files("docs/providers.md", tmp_path)
+    (tmp_path / "test_quirks.py").write_text(text("tests/docs/scenarios/quirks.py"))
     process = run_pytest(tmp_path, "--tb=short")
     assert "8 passed" in process.stdout, process.stdout + process.stderr

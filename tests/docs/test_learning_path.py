@@ -1,4 +1,4 @@
-"""The three pages that a newcomer reads stay short, and their payment saga works as shown."""
+"""The two pages that a newcomer reads stay short, and their payment saga works as shown."""
 
 import re
 import sys
@@ -14,8 +14,8 @@ from tests.support.forked import kill_on_exit, start
 
 PATH = re.findall(r"\((\S+\.md)\)", text("docs/index.md").split("\n## ")[1])
 PROSE = "\n".join(prose(ROOT / "docs" / page) for page in PATH)
-PAGE = "docs/first-saga.md"
-*SALES, (TEST_COMMAND, TEST_OUTPUT) = read_transcript(text(PAGE))
+PAGE = "docs/tutorial.md"
+*SALES, (TEST_COMMAND, TEST_OUTPUT) = read_transcript(text(PAGE).partition("\n## Deploy it\n")[0])
 
 SEND_EMAIL = """
 @activity.defn
@@ -35,9 +35,9 @@ CALL_EMAIL = """
 """
 
 
-def test_path_has_three_pages_and_at_most_3000_words_of_prose() -> None:
-    assert len(PATH) == 3
-    assert len(PROSE.split()) <= 3000
+def test_path_has_two_pages_and_at_most_2000_words_of_prose() -> None:
+    assert PATH == ["quick-start.md", "tutorial.md"]
+    assert len(PROSE.split()) <= 2000
 
 
 def test_path_defines_at_most_12_terms() -> None:
@@ -99,7 +99,7 @@ def test_sale_passes_check_saga(tmp_path: Path) -> None:
 @pytest.mark.release
 @pytest.mark.timeout(600)
 def test_sale_with_an_email_after_its_commit_passes_check_saga(tmp_path: Path) -> None:
-    """The page describes this change in prose."""
+    """docs/send.md describes this change in prose."""
     write_files(PAGE, tmp_path)
     replace_text(tmp_path / "steps.py", "pay_organizer]\n", f"pay_organizer]\n{SEND_EMAIL}")
     replace_text(tmp_path / "tickets.py", "\n        return ticket\n", CALL_EMAIL)

@@ -30,7 +30,7 @@ from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.release
 
-DEPLOYMENT, RUNBOOK = "docs/production.md", "docs/runbook.md"
+DEPLOYMENT, RUNBOOK = "docs/tutorial.md", "docs/runbook.md"
 PATIENCE_SECONDS = 200
 VARYING = (
     r"\d{4}-\d\d-\d\d \d\d:\d\d|[0-9a-f-]{32,}|version \d+\.\S+|(?<=sweeper: )(has not run yet|last sweep .*)"
@@ -68,18 +68,21 @@ class Shell:
     def start_worker(self) -> None:
         with self.log.open("w") as log:
             self.worker = start(
-                [sys.executable, "ticket_worker.py"], self.environment, out=log, cwd=self.project
+                [sys.executable, "production_worker.py"], self.environment, out=log, cwd=self.project
             )
         keep_log(self.log)
         self.cleanup.enter_context(kill_on_exit(self.worker))
 
     def follow(self, page: str, *, until: str | None = None) -> None:
-        """Run the page's transcripts, or the part before the command `until`, and compare their output."""
-        transcript = read_transcript(text(page))
+        """Run the page's transcripts, or the part before the command `until`, and compare their output.
+
+        Of the tutorial, only the deployment is run.
+        """
+        transcript = read_transcript(text(page).rpartition("\n## Deploy it\n")[2])
         for command, shown in takewhile(lambda entry: entry[0] != until, transcript):
             if command.startswith("export "):
                 self.environment |= dict(word.split("=") for word in shlex.split(self.localize(command))[1:])
-            elif command == "python ticket_worker.py &":
+            elif command == "python production_worker.py &":
                 self.start_worker()
             elif command.endswith(" &"):
                 process = start(command.split()[:-1], self.environment, cwd=self.project)
@@ -91,7 +94,7 @@ class Shell:
 
     def deploy_generated_project(self) -> None:
         """Follow the guide with the quick start's workflow in its worker, and place one order."""
-        worker = self.project / "ticket_worker.py"
+        worker = self.project / "production_worker.py"
         replace_text(worker, "from steps", "from activities")
         replace_text(worker, "from tickets import", "from workflow import PlaceOrder as")
         replace_text(worker, '"tickets"', '"orders"')
@@ -144,7 +147,6 @@ def serve_database(cleanup: ExitStack) -> str:
 @pytest.fixture
 def shell(tmp_path: Path) -> Iterator[Shell]:
     write_project(tmp_path)
-    write_files("docs/first-saga.md", tmp_path)
     write_files(DEPLOYMENT, tmp_path)
     alerts: list[dict] = []
     with ExitStack() as cleanup:

@@ -20,11 +20,12 @@ from sqlalchemy import URL, create_engine, text
 from temporalio.client import Client, WorkflowFailureError, WorkflowQueryFailedError
 from temporalio.worker import Worker
 
-import customers, groups, invoices, shop, stock
-from member import AddThenFail, JoinThenFail
+import addresses, customers, groups, invoices, shop, stock
+from member import AddThenFail, JoinThenFail, MoveThenFail
 from activities import ACTIVITIES
 from invoices import InvoiceOrder, send_invoice
 from rescind import Outcome, RescindPlugin, SagaReport, get_saga_report
+from rescind.evidence import Conflict
 from workflow import PlaceOrder
 
 PURGE = Path("purge.sql").read_text()
@@ -51,8 +52,11 @@ async def start(rescind_test_ledger, rescind_test_temporal):
     async with Worker(
         client,
         task_queue=queue,
-        workflows=[PlaceOrder, InvoiceOrder, JoinThenFail, AddThenFail],
-        activities=[*ACTIVITIES, send_invoice, groups.add_member, groups.remove_member, *customers.ADD.activities],
+        workflows=[PlaceOrder, InvoiceOrder, JoinThenFail, AddThenFail, MoveThenFail],
+        activities=[
+            *ACTIVITIES, send_invoice, groups.add_member, groups.remove_member, *customers.ADD.activities,
+            *addresses.SET_CITY.activities,
+        ],
         activity_executor=ThreadPoolExecutor(100),
     ):
         yield lambda workflow, *args: client.start_workflow(
@@ -80,6 +84,15 @@ async def test_rollback_keeps_only_the_earlier_customer(start):
     assert await finish(await start(AddThenFail, ["ada", "bob"])) is Outcome.UNDONE
     assert sql("select * from customers") == [("ada",)]
     assert sql("select state from rescind_steps") == [("undone",)] * 2
+
+async def test_rollback_of_an_upsert_restores_or_deletes_its_row_unless_that_has_changed(start):
+    sql("create table addresses (email text primary key, city text); insert into addresses values ('ada', 'Rome')")
+    assert await finish(await start(MoveThenFail, ["ada", "bob"])) is Outcome.UNDONE
+    assert sql("select * from addresses") == [("ada", "Rome")]
+    assert sql("select state from rescind_steps") == [("undone",)] * 2
+    for old in (None, "Paris"):
+        with stock.sessions.begin() as db, pytest.raises(Conflict):
+            addresses.restore_city(db, "ada", "Oslo", old)
 
 async def is_waiting(handle):
     with suppress(WorkflowQueryFailedError):  # before the block is entered
@@ -144,6 +157,17 @@ class AddThenFail:
             for email in emails:
                 await workflow.execute_activity("add_customer", email, start_to_close_timeout=timedelta(seconds=20))
             raise ApplicationError("the shop is closed")
+
+@workflow.defn
+class MoveThenFail:
+    @workflow.run
+    async def run(self, _: str, emails: list[str]) -> None:
+        async with Saga():
+            for email in emails:
+                await workflow.execute_activity(
+                    "set_city", args=[email, "Oslo"], start_to_close_timeout=timedelta(seconds=20)
+                )
+            raise ApplicationError("the move is off")
 """
 
 
@@ -154,9 +178,9 @@ def test_sample_steps_work_in_generated_project(tmp_path: Path) -> None:
     write_project(tmp_path)
     use_recipe(tmp_path, "stock", "reserve", "release")
     write_files("docs/approvals.md", tmp_path)
-    (tmp_path / "groups.py").write_text(text("docs/samples/providers/providers.py"))
+    (tmp_path / "groups.py").write_text(text("docs/samples/providers/quirks.py"))
     (tmp_path / "member.py").write_text(JOIN_THEN_FAIL)
     decision = text("docs/approvals.md").partition("```json\n")[2].partition("```")[0]
     (tmp_path / "test_recipes.py").write_text(f"{TESTS}\nDECISION = {decision}")
     process = run_pytest(tmp_path, "test_recipes.py", "--tb=short", STOCK_URL="postgresql+psycopg://")
-    assert "6 passed" in process.stdout, process.stdout + process.stderr
+    assert "7 passed" in process.stdout, process.stdout + process.stderr

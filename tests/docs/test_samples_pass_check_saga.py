@@ -25,7 +25,7 @@ OWN_ACCOUNTS = [
 SCENARIOS = {
     "readme": ("README.md", "order.py", [("raise TimeoutError", "return payment")]),
     "provider_without_keys": (
-        "docs/evidence.md",
+        "docs/create.md",
         "lost_response.py",
         [("raise TimeoutError", "return payment"), *COMMIT],
     ),
@@ -53,7 +53,7 @@ step in advance, or separate the runs' accounts. They change no declaration or c
 
 CHECKED_BY = {
     "readme": {"README": "order.py:Order"},
-    "provider_without_keys": {"evidence": "lost_response.py:Order"},
+    "provider_without_keys": {"create": "lost_response.py:Order"},
     "stock_and_http": {"recipes": "buy.py:Buy payments.py stock.py"},
     "sale": {"pivot": "market.py:Sale transfer.py"},
     "subscription": {"pivot": "market.py:Subscription"},
@@ -75,11 +75,16 @@ CHECKED_BY = {
     "docs/test_extending_the_example.py::test_new_workflow_passes_check_saga": {
         "example": "activities/reports.py workflows/publish_report.py:PublishReport"
     },
-    "docs/test_learning_path.py::test_sale_passes_check_saga": {
-        "first-saga": "steps.py tickets.py:SellTicket"
+    "docs/test_learning_path.py::test_sale_passes_check_saga": {"tutorial": "steps.py tickets.py:SellTicket"},
+    "docs/test_write_pages.py::test_stripe_step_passes_check_saga": {"create": "stripe_steps.py pay.py:Pay"},
+    "docs/test_write_pages.py::test_declaration_passes_check_saga": {
+        "get-or-create": "groups.py:JoinGroup",
+        "overwrite": "subscriptions.py:ChangePlan contacts.py:SaveContact",
+        "count": "points.py:Reward",
+        "send": "vouchers.py:SendVoucher",
     },
-    "rescind/testing/test_http_checkout.py::test_step_with_a_classifier_passes_without_a_warning": {
-        "first-saga": "http_checkout.py:PayOverHttp"
+    "docs/test_write_pages.py::test_credit_passes_check_saga_and_waits_above_its_limit": {
+        "approvals": "credits.py:GrantCredit"
     },
     "rescind/http_errors/test_mistakes.py::test_correct_step_passes_and_adds_no_point": {
         "errors": "labels.py"
@@ -108,11 +113,13 @@ CHECKED_BY = {
 NOT_CHECKED = {
     "It moves neither money nor stock.": {
         "agents": "notes.py",
-        "evidence": "providers.py two_orders.py:Order",
-        "isolation": "two_orders.py:Order tenants.py:SignUp",
+        "create": "quirks.py",
+        "get-or-create": "tenants.py:SignUp",
+        "isolation": "two_orders.py:Order",
+        "providers": "quirks.py",
         "mcp": "crm_workflow.py:RenameContact",
         "ready-made-tools": "preview.py:CreatePreview release.py:Release",
-        "recipes": "customers.py repricing.py:Reprice",
+        "recipes": "addresses.py customers.py repricing.py:Reprice",
         "tools": "prices.py",
     },
     "It is a declaration without its functions.": {"errors": "declaration.py"},

@@ -8,6 +8,7 @@ from temporalio import activity, workflow
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError
 
+from docs.samples.errors import labels
 from rescind import (
     Absent,
     Applied,
@@ -24,7 +25,7 @@ from rescind import (
     undoable,
 )
 from rescind.evidence import Refused, http
-from tests.rescind.http_errors import labels, labels_sdk, provider
+from tests.rescind.http_errors import provider
 
 ACTIVITIES = [labels.buy_label, labels.void_label]
 
@@ -225,10 +226,10 @@ declare("unclassified", classify_error=None)
 declare("returns_errors", classify_error=None, failed_if=lambda payment: not payment)
 declare(
     "catch_all",
-    lambda order: labels_sdk.create_label(order, reference=idempotency_key()),
+    lambda order: labels.create_label(order, reference=idempotency_key()),
     idempotent=False,
     classify_error=None,
-    rejected=[labels_sdk.ApiError],
+    rejected=[labels.ApiError],
 )
 
 

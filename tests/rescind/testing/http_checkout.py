@@ -1,4 +1,4 @@
-"""The manual's HTTP step. The provider is a dictionary."""
+"""An HTTP step with a classifier. The provider is a dictionary."""
 
 import json
 from datetime import timedelta

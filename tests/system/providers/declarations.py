@@ -66,7 +66,7 @@ class Declaration:
     | `tool` | A `Tool` that marks its writes with its key |
 
     Attributes:
-        is_recommended: docs/evidence.md or docs/tools.md recommends it for this provider.
+        is_recommended: docs/providers.md or docs/tools.md recommends it for this provider.
     """
 
     provider: type[Provider]

@@ -87,7 +87,7 @@ RECOMMENDED = {
     "nokeys/key/remainder/tool": ("own",),
     "setter/state/remainder": ("http",),
 }
-"""The declarations of `docs/evidence.md` and `docs/tools.md`, and the errors with which they get two disturbances."""
+"""The declarations of `docs/providers.md` and `docs/tools.md`, and the errors with which they get two disturbances."""
 
 _COMBINATIONS = (
     ("keys", "key args none", "keyed keyless remainder unsure"),

@@ -1,13 +1,11 @@
-"""Fake providers for the declarations that docs/evidence.md quotes, and their conformance checks."""
+"""Declarations for providers with quirks, each with a fake of its provider."""
 
 from datetime import timedelta
 from itertools import count
 
-import pytest
 from temporalio import activity
 
 from rescind import Applied, Retries, idempotency_key, undoable
-from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 
 ACCOUNT_ID = "acct-live"
 numbers = count(1)
@@ -35,6 +33,9 @@ async def find_ticket(order: str) -> str | None:
     return next((ticket for ticket in reversed(tickets) if tickets[ticket] == order), None)
 
 
+# The help desk has no idempotency keys, and no field in which to store one, so the lookup searches by order. Rescind
+# also runs it before the call, and never closes a ticket that existed then. The lock keeps other sagas from opening a
+# ticket meanwhile, and `effect_id` says that the call's result identifies the ticket that this step opened.
 undoable(
     open_ticket,
     undo=close_ticket,
@@ -174,24 +175,3 @@ undoable(
 undoable(
     book_seat, undo=cancel_seat, lookup=find_seat, idempotent=True, failed_if=lambda result: "error" in result
 )
-
-
-class Providers:
-    async def snapshot(self) -> list[object]:
-        return [
-            *map(sorted, (tickets.values(), members, accounts, mailboxes, rows.values())),
-            sum(points.values()),
-        ]
-
-    async def reset(self) -> None:
-        for store in (tickets, members, points, accounts, mailboxes, rows):
-            store.clear()
-
-
-@pytest.mark.asyncio
-@pytest.mark.parametrize("name", list(UNDOABLE_ACTIVITIES))
-async def test_declaration_passes_conformance_checks(rescind_check_tool, name: str) -> None:
-    tool = UNDOABLE_ACTIVITIES[name].tool
-    values = {"order": "17", "group": "staff", "user": "ada", "amount": 5, "name": "blue"}
-    request = tool.request_type(**{field: values[field] for field in tool.request_type.model_fields})
-    (await rescind_check_tool(tool, request, Providers())).require()
