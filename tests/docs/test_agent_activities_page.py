@@ -1,4 +1,4 @@
-"""The programs of the page on agents that call activities run in the sandbox, with the frameworks' real clients."""
+"""The agents that call activities without an adapter run in the sandbox, with the frameworks' real clients."""
 
 import json
 import os
@@ -28,7 +28,7 @@ pytestmark = pytest.mark.release
 
 __all__ = ["python", "wheel"]
 
-PAGE = "docs/agent-activities.md"
+PAGE = "docs/agent-frameworks.md"
 
 IMPORTS = {
     "openai": "from temporalio.openai_agents import OpenAIAgentsPlugin\nfrom model_params import MODEL_PARAMS",
@@ -44,7 +44,7 @@ def loop(project: Path) -> Path:
 
 
 def test_loop_skips_receipt_and_refunds_after_returned_error(loop, stack_environment) -> None:
-    ((command, shown),) = read_transcript(text(PAGE))
+    command, shown = read_transcript(text(PAGE))[-1]
     printed = run_python(loop, stack_environment, *command.split()[1:])
     assert is_shown(shown, printed), printed
     assert "receipt" not in printed
@@ -88,7 +88,6 @@ def serve_agent(
 ) -> Iterator[Scripted]:
     """Run the page's workflow with these edits, on a task queue that is named after the project."""
     write_agent_project(project)
-    write_files(PAGE, project)
     (project / f"{framework}_activities.py").replace(project / "assistant.py")
     for old, new in edits:
         replace_text(project / "assistant.py", old, new)
@@ -166,7 +165,7 @@ async def test_strands_sends_no_receipt_with_a_call_that_fails(
 ) -> None:
     client = await Client.connect(stack_environment["TEMPORAL_ADDRESS"])
     edits = [
-        ("    from activities", "    from toolbox import send_receipt\n    from activities"),
+        ("    from activities", "    from receipts import send_receipt\n    from activities"),
         ("charge, ship)", "charge, ship, send_receipt)"),
         ("Saga()", "Saga(approved=[send_receipt])"),
     ]

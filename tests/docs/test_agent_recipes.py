@@ -1,4 +1,4 @@
-"""The recipes of the page on agents, in the generated project, with a provider that accepts a second payment."""
+"""The recipes of the pages on agents, in the generated project, with a provider that accepts a second payment."""
 
 import json
 import os
@@ -13,7 +13,14 @@ import pytest
 
 from embedded.scripted_model import Http, Scripted, calls, scripted_model
 from tests.docs.pages import replace_text, run_python, text
-from tests.docs.test_agents_page import FRAMEWORKS, PAGE, use_real_model, write_agent_project
+from tests.docs.test_agents_page import (
+    FRAMEWORKS,
+    PAGE,
+    add_receipts,
+    register_voucher,
+    use_real_model,
+    write_agent_project,
+)
 from tests.rescind.agents.chat_scenarios import undo
 from tests.rescind.agents.scenarios import DONE, report_outcome
 from tests.support.forked import kill_on_exit, read_until, start
@@ -73,10 +80,12 @@ def test_chat_with_deferred_receipts_user_approval_identity_and_repeats(
     chat, worker_file = project / "chat.py", project / "agent_worker.py"
     replace_text(chat, "SagaToolset(saga, TOOLS)", f"{deferring}, tools_for(saga, 'mine')")
     replace_text(chat, "import ChatTurn", "import ChatTurn, Limits")
-    replace_text(chat, "import TOOLS", "import TOOLS\n    from own_order import tools_for")
+    replace_text(chat, "import TOOLS", "import TOOLS\n    from own_account import tools_for")
     replace_text(
         project / "toolbox.py", "TOOLS = [", "from pay_once import CHARGE_ONCE\nTOOLS = [CHARGE_ONCE, "
     )
+    add_receipts(project)
+    register_voucher(project)
     replace_text(worker_file, "from assistant import Assistant", "from chat import Chat as Assistant")
 
     def pay_and_confirm(order: str):
@@ -87,7 +96,7 @@ def test_chat_with_deferred_receipts_user_approval_identity_and_repeats(
         [calls(charge("1")), undo(1), pay_and_confirm("1"), DONE],
         [pay_and_confirm("2"), Http(400)],
         [pay_and_confirm("3"), DONE],  # the user rejects this receipt
-        [calls(("pay", {"item": "bed"})), DONE],
+        [calls(("give_voucher", {"cents": 42.0})), calls(("give_voucher", {"cents": 4200})), DONE],
     ]
     with scripted_model() as model, run_worker(project, stack_environment, model) as worker:
         model.answers = [answer for turn in turns for answer in turn]
@@ -95,7 +104,7 @@ def test_chat_with_deferred_receipts_user_approval_identity_and_repeats(
         worker.terminate()
         assert re.findall(r"The receipt for order (\d+)", worker.stdout.read()) == ["1"]
     books = run_python(project, stack_environment, "shop.py").splitlines()
-    assert books == ["order 1 (chair): payment-2", "order mine (bed): payment-5"]
+    assert books == ["order 1 (chair): payment-2", "order mine (4200 cents): voucher-5"]
 
 
 def test_parent_recovers_from_failed_sub_agents_with_one_payment(

@@ -4,7 +4,8 @@ import os
 import re
 import shlex
 import sys
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,15 @@ from temporalio.client import Client
 
 from embedded.scripted_model import Http, calls, scripted_model
 from tests.compat.separate_project.test_separate_project import environment_with
-from tests.docs.pages import replace_text, run_pytest, run_python, text, write_files, write_project
+from tests.docs.pages import (
+    find_blocks,
+    replace_text,
+    run_pytest,
+    run_python,
+    text,
+    write_files,
+    write_project,
+)
 from tests.docs.test_quick_start_page import is_shown, read_transcript
 from tests.install.conftest import wheel
 from tests.install.environments import run_command
@@ -24,13 +33,14 @@ from tests.support.polling import wait_until
 __all__ = ["wheel"]
 
 PAGE = "docs/agents.md"
+FRAMEWORKS_PAGE = "docs/agent-frameworks.md"
 
 # For each framework, the file with its workflow, and the import and the plugin that its worker needs.
 FRAMEWORKS = {
     "assistant.py": ("", "PydanticAIPlugin()"),
     "with_openai_agents.py": (
         "from temporalio.openai_agents import OpenAIAgentsPlugin\nfrom model_params import MODEL_PARAMS",
-        re.findall(r"`(OpenAIAgentsPlugin\(.*?)`", text(PAGE))[0],
+        re.findall(r"`(OpenAIAgentsPlugin\(.*?)`", text(FRAMEWORKS_PAGE))[0],
     ),
     "with_langgraph.py": (
         "from temporalio.langgraph import LangGraphPlugin\nfrom order_graph import graph",
@@ -39,22 +49,43 @@ FRAMEWORKS = {
 }
 
 
+def apply_diff(path: Path) -> None:
+    """Apply the page's diff for this file, in which each removed line precedes the lines that replace it."""
+    diff = dict(find_blocks(PAGE, "edit"))[path.name]
+    for old, new in re.findall(r"(?m)^-(.+\n)((?:\+.+\n)+)", diff):
+        replace_text(path, old, re.sub(r"(?m)^\+", "", new))
+
+
 def write_agent_project(folder: Path) -> None:
-    """Write the generated project, apply the page's diff to it, and add the page's files."""
+    """Write the project as it is before the agent gives vouchers, with the files of the pages that extend it."""
     write_project(folder)
-    for old, new in re.findall(r"(?m)^-(.+)\n\+(.+)$", text(PAGE)):
-        replace_text(folder / "activities.py", old, new)
-    write_files(PAGE, folder)
+    apply_diff(folder / "activities.py")
+    for page in (PAGE, FRAMEWORKS_PAGE, "docs/sub-agents.md", "docs/chats.md"):
+        write_files(page, folder)
+
+
+def register_voucher(project: Path) -> None:
+    """Change the worker as the page tells its reader to."""
+    (plugin,) = re.findall(r"`(RescindPlugin\(.+?)`", text(PAGE))
+    replace_text(project / "agent_worker.py", "RescindPlugin(TOOLS)", plugin)
+    replace_text(project / "agent_worker.py", "from toolbox", "from vouchers import VOUCHER\nfrom toolbox")
+
+
+def add_receipts(project: Path) -> None:
+    """Add the tool of `receipts.py` to `TOOLS`."""
+    replace_text(project / "toolbox.py", "TOOLS = [", "from receipts import RECEIPT\nTOOLS = [RECEIPT, ")
 
 
 @pytest.mark.release
 @pytest.mark.timeout(900)
 def test_agent_passes_the_pages_fault_test_without_faults_in_model_requests(tmp_path: Path) -> None:
     write_agent_project(tmp_path)
+    apply_diff(tmp_path / "assistant.py")
     process = run_pytest(tmp_path, "test_assistant.py")
     assert process.returncode == 0, process.stdout + process.stderr
-    assert "Assistant: 3 steps" in process.stdout
+    assert "Assistant: 4 steps" in process.stdout
     assert "ok  undo of charge: response lost once" in process.stdout
+    assert "ok  undo of issue_voucher: response lost once" in process.stdout
 
 
 def use_real_model(project: Path) -> None:
@@ -90,7 +121,7 @@ def python(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 def test_agent_transcript_commits_approved_order_and_undoes_rejected_one(
     python: Path, project: Path, stack_environment: dict[str, str]
 ) -> None:
-    """Each `ask.py` waits until a later command decides on its shipment."""
+    """Each `ask.py` waits until later commands decide on its steps."""
     write_agent_project(project)
     environment = stack_environment | {"PYTHONUNBUFFERED": "1"}
 
@@ -100,26 +131,44 @@ def test_agent_transcript_commits_approved_order_and_undoes_rejected_one(
     def run(command: str) -> str:
         return run_command(*to_arguments(command), cwd=project, env=environment)
 
-    with ExitStack() as terminals:
+    def is_waiting(workflow_id: str, step: str) -> bool:
+        return f"{workflow_id} {step}" in run("rescind approvals")
 
-        def launch(command: str):
-            return terminals.enter_context(
-                kill_on_exit(start(to_arguments(command), environment, cwd=project))
-            )
+    def assert_prints(command: str, shown: str) -> None:
+        assert is_shown(shown, output := run(command)), output
 
-        worker = launch("python agent_worker.py")
-        read_until(worker, "Ctrl-C")
-        for command, shown in read_transcript(text(PAGE).partition("## Rules")[0])[1:]:  # after `pip install`
-            if "ask.py" in command:
-                asking, answer, name = launch(command), shown, command.split()[2]
-                wait_until(lambda name=name: name in run("rescind approvals"), 300)
-                continue
-            output = run(command)
-            # Other tests' requests may be pending on these servers.
-            assert is_shown(f"...{shown}" if command == "rescind approvals" else shown, output), output
-            if command.split()[1] in ("approve", "reject"):
-                assert is_shown(answer, printed := asking.stdout.read()), printed
-        assert "order 32" not in run("python shop.py")
+    @contextmanager
+    def ask(command: str, shown: str) -> Iterator[None]:
+        with kill_on_exit(start(to_arguments("python agent_worker.py"), environment, cwd=project)) as worker:
+            read_until(worker, "Ctrl-C")
+            with kill_on_exit(start(to_arguments(command), environment, cwd=project)) as asking:
+                yield
+                assert is_shown(shown, printed := asking.stdout.read()), printed
+            worker.terminate()  # the polls of a killed worker would take the next one's tasks
+            worker.communicate()
+
+    _, table, reject, show, chair, approve_voucher, approve_shipment, replay = read_transcript(text(PAGE))
+    with ask(*table):
+        wait_until(lambda: is_waiting("agent-31", "ship_express#1"), 300)
+        assert_prints(*reject)
+    assert_prints(*show)
+    assert run("python shop.py") == ""
+
+    apply_diff(project / "assistant.py")
+    register_voucher(project)
+    with ask(*chair):
+        wait_until(lambda: is_waiting("agent-32", "issue_voucher#1"), 300)
+        assert "voucher" not in run("python shop.py")
+        assert_prints(*approve_voucher)
+        wait_until(lambda: is_waiting("agent-32", "ship_express#1"), 300)
+        assert_prints(*replay)  # while the workflow is open
+        assert_prints(*approve_shipment)
+    assert run("python shop.py").splitlines() == [
+        "order 32 (chair): reservation-3",
+        "order 32 (chair): payment-4",
+        "order ada (6000 cents): voucher-5",
+        "order 32 (chair): parcel-6",
+    ]
 
 
 @pytest.mark.release
@@ -276,7 +325,7 @@ def test_wrapped_tool_rollback_removes_new_note_and_keeps_existing(
     project: Path, stack_environment: dict[str, str]
 ) -> None:
     """The rollback removes the new note, and keeps the one that made a call fail."""
-    write_files(PAGE, project)
+    write_files(FRAMEWORKS_PAGE, project)
     (project / "note-2.txt").write_text("old")
     assert "['saved', " in run_python(project, stack_environment, "-c", UNDO_A_NOTE)
     assert {path.name: path.read_text() for path in project.glob("note-*")} == {"note-2.txt": "old"}

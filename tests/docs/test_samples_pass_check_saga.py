@@ -41,7 +41,7 @@ SCENARIOS = {
         "workflow.py",
         [("charge, reserve, ship", "reserve, ship\n    from pay_once import charge_once as charge")],
     ),
-    "loop": ("docs/agent-activities.md", "loop.py", []),
+    "loop": ("docs/agent-frameworks.md", "loop.py", []),
     "remote": ("docs/other-services.md", "checkout.py", COMMIT),
     "plan": ("docs/plans.md", "order.yaml", []),
 }
@@ -61,7 +61,7 @@ CHECKED_BY = {
     "invoice": {"approvals": "invoices.py:InvoiceOrder"},
     "agent": {"agents": "assistant.py:Assistant toolbox.py"},
     "pay_once": {"agents": "pay_once.py"},
-    "loop": {"agent-activities": "loop.py:Loop"},
+    "loop": {"agent-frameworks": "loop.py:Loop"},
     "plan": {"plans": "order.yaml"},
     "remote": {"other-services": "checkout.py:Checkout"},
     "docs/test_samples_pass_check_saga.py::test_guide_workflows_pass_check_saga": {
@@ -104,6 +104,9 @@ CHECKED_BY = {
     "workflows/test_at_every_step.py::test_trip_completes_or_is_undone_with_fault_at_each_step": {
         "README": "airline_seats.py"
     },
+    "docs/test_agents_page.py::test_agent_passes_the_pages_fault_test_without_faults_in_model_requests": {
+        "agents": "own_account.py vouchers.py"
+    },
     "system/webhooks/test_checks.py::test_recipe_passes_check_saga": {
         "webhooks": "payments.py by_signal.py:PayBySignal by_polling.py:PayByPolling by_completion.py:PayByCompletion"
     },
@@ -112,7 +115,8 @@ CHECKED_BY = {
 
 NOT_CHECKED = {
     "It moves neither money nor stock.": {
-        "agents": "notes.py",
+        "agents": "receipts.py",
+        "agent-frameworks": "notes.py",
         "create": "quirks.py",
         "get-or-create": "tenants.py:SignUp",
         "isolation": "two_orders.py:Order",
@@ -125,9 +129,9 @@ NOT_CHECKED = {
     "It is a declaration without its functions.": {"errors": "declaration.py"},
     "The page shows it as the wrong way.": {"existing-application": "transfer_before.py:SendMoney"},
     "It declares no step, but offers those of the scenario `agent` to a model in another way.": {
-        "agents": "asking.py:Assistant chat.py:Chat guarded.py:Assistant own_order.py with_langgraph.py:Assistant "
-        "with_openai_agents.py:Assistant",
-        "agent-activities": "openai_activities.py:Assistant strands_activities.py:Assistant",
+        "agent-frameworks": "asking.py:Assistant guarded.py:Assistant openai_activities.py:Assistant "
+        "strands_activities.py:Assistant with_langgraph.py:Assistant with_openai_agents.py:Assistant",
+        "chats": "chat.py:Chat",
     },
 }
 

@@ -263,7 +263,7 @@ def test_plans_and_agents(tmp_path: Path) -> None:
         keyboard, terminal = pty.openpty()
         with open(keyboard, "w", buffering=1) as typed, open(terminal) as stdin:  # noqa: PTH123  (file descriptors)
             typed.write("y\n")
-            for command in [*list_commands("docs/plans.md"), *list_commands("docs/agents.md")]:
+            for command in [*list_commands("docs/plans.md"), *list_commands("docs/agent-frameworks.md")]:
                 result = subprocess.run(
                     [sys.executable, *command],
                     cwd=ROOT,

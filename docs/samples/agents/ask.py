@@ -6,9 +6,9 @@ from rescind import get_saga_report
 from rescind.cli import connect, run
 
 
-async def main(workflow_id: str, goal: str) -> int:
+async def main(workflow_id: str, *arguments: str) -> int:
     client = await connect()
-    handle = await client.start_workflow("Assistant", goal, id=workflow_id, task_queue="assistant")
+    handle = await client.start_workflow("Assistant", args=arguments, id=workflow_id, task_queue="assistant")
     try:
         print(await handle.result())
     except WorkflowFailureError:

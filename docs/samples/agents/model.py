@@ -1,5 +1,7 @@
 """A script that stands in for the LLM. It reserves, charges and ships by express, and reports the first failure.
 
+If the agent has the tool `give_voucher`, the script also gives a voucher of 60 euros.
+
 To use a real model, set `MODEL` on the last line to the result of `infer_model` from `pydantic_ai.models`. That call
 creates the client outside the workflow's sandbox, as Bedrock requires. Each model provider needs its own package, and
 its own credentials in the worker's environment:
@@ -23,8 +25,11 @@ async def follow_script(messages, info) -> ModelResponse:
         ("activity-ship_express", {"order": order, "item": item}),
         ("final_result", {"success": True, "summary": f"Order {order} is shipped."}),
     ]
+    if any(tool.name == "give_voucher" for tool in info.function_tools):
+        calls.insert(2, ("give_voucher", {"cents": 6000}))
     call, last = calls[len(messages) // 2], messages[-1].parts[-1]
-    if last.part_kind == "retry-prompt" or getattr(last, "outcome", None) == "failed":
+    is_refused = last.part_kind == "retry-prompt" or getattr(last, "outcome", None) == "failed"
+    if is_refused or str(last.content).startswith("The call failed"):
         call = "final_result", {"success": False, "summary": str(last.content)}
     return ModelResponse([ToolCallPart(*call)])
 

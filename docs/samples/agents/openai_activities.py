@@ -3,7 +3,7 @@
 To run the workflow, install Rescind's `openai-agents` extra, and save this file as `assistant.py` in the project from
 the manual's page "AI agents". In that project's `agent_worker.py`, replace pydantic-ai's plugin with
 `OpenAIAgentsPlugin(model_params=MODEL_PARAMS)` from `temporalio.openai_agents`. `MODEL_PARAMS` has your timeouts and
-retries for model requests, and is defined in that page's `model_params.py`.
+retries for model requests, and is defined in `model_params.py`.
 """
 
 from datetime import timedelta

@@ -1,26 +1,27 @@
-"""Offers a pydantic-ai agent a tool that can pay only for the user's own order.
+"""A step that gives a customer a voucher, and asks for approval if the voucher is worth more than 50 euros."""
 
-The function `pay` runs in the workflow and fills in the argument `order`, so the model cannot choose it. `AgentCalls`
-then runs the activity as a step. Use the same pattern for any tool that reads or changes the agent's run context, such
-as pydantic-ai's `ctx.deps`.
+from temporalio import activity
 
-If the step fails, `call_or_error_text` returns the error as text for the model. If your function must continue only
-after a success, use `calls.call`, which raises an error instead. However, `calls.call` raises no error for a decline
-that the activity returns as a value and declares with `failed_if`, so check the returned text too.
-"""
+from rescind import idempotency_key, require_approval, undoable
+from shop import Service
 
-from pydantic_ai import FunctionToolset, Tool
-
-from activities import CHARGE
-from rescind import Saga
-from rescind.agents import AgentCalls
+vouchers = Service("voucher")
 
 
-def tools_for(saga: Saga, order: str) -> FunctionToolset:
-    calls = AgentCalls(saga, [CHARGE])
+@activity.defn
+def issue_voucher(customer: str, cents: int) -> str:
+    if cents > 5000:
+        require_approval("the voucher is worth more than 50 euros")
+    return vouchers.create(customer, f"{cents} cents", key=idempotency_key())
 
-    async def pay(item: str) -> str:
-        """Pay for an item of the user's order."""
-        return await calls.call_or_error_text("activity-charge", {"order": order, "item": item})
 
-    return FunctionToolset([Tool(pay, durable=False)], id="own-order")
+def find_voucher() -> str | None:
+    return vouchers.find(key=idempotency_key())
+
+
+@activity.defn
+def revoke_voucher(voucher: str) -> None:
+    vouchers.cancel(voucher, key=idempotency_key())
+
+
+VOUCHER = undoable(issue_voucher, undo=revoke_voucher, lookup=find_voucher, idempotent=True)

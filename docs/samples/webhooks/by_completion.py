@@ -1,7 +1,7 @@
 """Wait for a payment with Temporal's asynchronous completion: the shop's webhook route completes the activity.
 
-This file needs `payments.py` from the manual's page "Steps that finish later". `undoable` does not support asynchronous
-completion, so the step is declared with `undoable_remote`.
+This file needs `payments.py`. `undoable` does not support asynchronous completion, so the step is declared with
+`undoable_remote`.
 
 Rescind cannot stop an activity that waits for its webhook, so a rollback is delayed:
 

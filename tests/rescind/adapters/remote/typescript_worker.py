@@ -4,10 +4,13 @@ import os
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.install.environments import ROOT
 from tests.support.forked import kill_on_exit, read_until, start
 from tests.support.npm import install_cached
 
-SOURCES = sorted(path for path in (Path(__file__).parent / "typescript").iterdir() if path.is_file())
+SOURCES = sorted(
+    path for path in (ROOT / "docs/samples/other_services/typescript").iterdir() if path.is_file()
+)
 
 
 def build_worker() -> Path:
