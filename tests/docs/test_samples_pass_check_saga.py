@@ -98,11 +98,8 @@ CHECKED_BY = {
     "docs/test_database_samples.py::test_step_with_its_key_in_a_unique_column_passes_check_saga_on_sqlite": {
         "recipes": "bookings.py"
     },
-    "workflows/test_at_every_step.py::test_order_completes_or_is_undone_with_fault_at_each_step": {
-        "README": "fulfil_order.py:FulfilOrder"
-    },
     "workflows/test_at_every_step.py::test_trip_completes_or_is_undone_with_fault_at_each_step": {
-        "README": "airline_seats.py"
+        "README": "airline_seats.py book_trip.py:BookTrip"
     },
     "docs/test_agents_page.py::test_agent_passes_the_pages_fault_test_without_faults_in_model_requests": {
         "agents": "own_account.py vouchers.py"

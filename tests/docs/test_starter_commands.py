@@ -190,9 +190,9 @@ def test_readme_commands_roll_back_each_story(tmp_path: Path) -> None:
             undone.append(list(dict.fromkeys(re.findall(r"↶ +(\w+)#1 +undone", result.out))))
         after = snapshot(services)
     assert undone == [
-        ["migrate", "create_bucket", "create_branch"],
-        ["create_invoice", "set_status"],
         ["book_seats"],
+        ["create_invoice", "set_status"],
+        ["migrate", "create_bucket", "create_branch"],
     ]
     for part in ("git", "buckets", "databases", "orders", "invoices", "bookings"):
         assert getattr(after, part) == getattr(before, part), part
