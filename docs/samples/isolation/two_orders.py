@@ -27,6 +27,7 @@ undoable(
     state=get_address,
     restores="city",
     idempotent=True,
+    undo_idempotent=True,
     acts_on=("customers/{customer}",),
     lock=True,
 )

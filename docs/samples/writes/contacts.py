@@ -39,6 +39,7 @@ undoable(
     acts_on=("contacts/{email}",),
     lock=True,
     idempotent=True,
+    undo_idempotent=True,
     classify_error=http.proves,
 )
 

@@ -30,6 +30,7 @@ undoable(
     acts_on=("plans/{customer}",),
     lock=True,
     idempotent=True,
+    undo_idempotent=True,
     classify_error=http.proves,
 )
 
