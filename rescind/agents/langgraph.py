@@ -227,7 +227,8 @@ async def run_graph(
     if "__interrupt__" in final_state:
         raise GivenUp(
             "its graph stopped at `interrupt()`, which `run_graph` cannot resume. To wait for an answer, follow "
-            '"Ask the user with interrupt()" in docs/agents.md. Steps that require approval wait automatically'
+            '"Ask the user with interrupt()" in docs/agent-frameworks.md. Steps that require approval wait '
+            "automatically"
         )
     last = final_state["messages"][-1] if final_state.get("messages") else None
     if isinstance(last, AIMessage) and get_tool_calls(last):
