@@ -6,7 +6,9 @@
 import asyncio
 import re
 import sys
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
+from itertools import pairwise
 
 from psycopg import sql
 
@@ -32,9 +34,12 @@ from rescind.tools.postgres._undo_migration import grade_restoration
 
 # A new column with a volatile default, such as `gen_random_uuid()`, rewrites each row in the migration's transaction.
 # A stable one, such as `now()`, rewrites nothing, and PostgreSQL keeps the existing rows' value in `attmissingval`.
-_HAS_LATER_VALUE = sql.SQL("""
-SELECT EXISTS (SELECT FROM ONLY {table} WHERE xmin::text <> {xmin} AND ARRAY[{column}]::text IS DISTINCT FROM (
-  SELECT attmissingval::text FROM pg_attribute WHERE attrelid = {oid} AND attnum = {number}))
+# The column's own `xmin` must match too, because a restore of the data alone gives the marker and all rows one `xmin`.
+_HAS_ONLY_OWN_VALUES = sql.SQL("""
+SELECT a.xmin::text = {xmin} AND NOT EXISTS (
+  SELECT FROM ONLY {table} AS t
+  WHERE t.xmin::text <> {xmin} AND ARRAY[t.{column}]::text IS DISTINCT FROM a.attmissingval::text)
+FROM pg_attribute AS a WHERE attrelid = {oid} AND attnum = {number}
 """)
 
 
@@ -90,9 +95,7 @@ class OldMigrationUndo:
         shapes = [statement.shape for statement in self.up]
         if all(re.match(r"(CREATE|INSERT) (?!.*\bUPDATE\b)", shape) for shape in shapes):
             writes.rows.update(dict.fromkeys(observer.targets, sys.maxsize))
-        if all(
-            re.match(r"(CREATE|ALTER TABLE) (?!.*\b(ALTER|RENAME|PRIMARY KEY \())", shape) for shape in shapes
-        ):
+        if _only_adds_objects(self.up):
             query = "SELECT attrelid::bigint, attnum FROM pg_attribute WHERE xmin::text = %s AND attnum > 0"
             await observer.cursor.execute(query, (self.transaction_id,))
             for oid, number in await observer.cursor.fetchall():
@@ -166,20 +169,22 @@ class OldMigrationUndo:
     async def _find_own_generated_columns(self, cursor: Cursor, snapshot: Snapshot) -> set[tuple[int, str]]:
         """Return the added columns, by table OID and name, whose default has generated no value since `up`."""
         found: set[tuple[int, str]] = set()
+        if not _only_adds_objects(self.up):  # it may have moved data into a new column
+            return found
+        added = set(_iter_added_names(self.up))
         for table in snapshot.tables:
-            added = self._own.values.get(table.relation.oid, {})
             for column in table.columns:
-                is_generated = column.default is None and added.get(column.number) == 0
+                is_generated = column.default is None and column.name in added
                 if not (table.is_scanned and is_generated):
                     continue
-                query = _HAS_LATER_VALUE.format(
+                query = _HAS_ONLY_OWN_VALUES.format(
                     table=table.relation.identifier,
                     oid=table.relation.oid,
                     column=sql.Identifier(column.name),
                     number=column.number,
                     xmin=self.transaction_id,
                 )
-                if not (await fetch_one(cursor, query))[0]:
+                if (await fetch_one(cursor, query))[0]:
                     found.add((table.relation.oid, column.name))
         return found
 
@@ -206,6 +211,20 @@ class OldMigrationUndo:
             f"{name} in {self.request.database!r} was changed after the migration {self.request.name!r}; `down` was "
             "not run. Revert that and retry, or undo the migration manually"
         )
+
+
+def _only_adds_objects(up: Script) -> bool:
+    pattern = r"(CREATE|ALTER TABLE) (?!.*\b(ALTER|RENAME|PRIMARY KEY \())"
+    return all(re.match(pattern, statement.shape) for statement in up)
+
+
+def _iter_added_names(up: Script) -> Iterator[str]:
+    """Yield the name after each `ADD` or `ADD COLUMN`. A column after `IF NOT EXISTS` may be older than `up`."""
+    for statement in up:
+        tokens = [token for token in statement.tokens if token.text.upper() != "COLUMN"]
+        for keyword, name in pairwise(tokens):
+            if keyword.text.upper() == "ADD":
+                yield name.text[1:-1].replace('""', '"') if name.kind == "identifier" else name.text.lower()
 
 
 def _drops_one_of(change: UnexpectedChange, columns: set[tuple[int, str]]) -> bool:

@@ -346,6 +346,21 @@ async def test_unprivileged_role_migrates_but_hidden_rows_need_approval(shop, mo
         (BACKFILL, {"values": {"5": 3}}, "UPDATE client SET label = 'edited' WHERE id = 1", False),
         (TIMESTAMP, {"values": {"5": 0}}, "", True),
         (TIMESTAMP, None, "", True),
+        (
+            (f"{TIMESTAMP[0]}; UPDATE client SET at = to_timestamp(phone::int), phone = NULL", TIMESTAMP[1]),
+            {"values": {"5": 0}},
+            "",
+            False,
+        ),
+        (
+            (
+                "ALTER TABLE tag ADD IF NOT EXISTS at timestamptz DEFAULT now(), ADD u uuid DEFAULT gen_random_uuid()",
+                "ALTER TABLE tag DROP at, DROP u",
+            ),
+            None,
+            "",
+            False,
+        ),
         (("INSERT INTO client VALUES (9, random())", SEED[1]), None, "", True),
         ((SEED[0], "DELETE FROM client"), None, "", False),
         (("INSERT INTO client VALUES (9, random())", SEED[1]), {"rows": 1}, "", True),
