@@ -272,7 +272,9 @@ async def test_critical_undo_needs_second_approver_from_tool_group(
     """One signature requests the undo and waives the irreversible step. The second approver needs the tools' group."""
     handle = await start(sagas, world, "make_dear", "tell_world", approved=["toy.tell_world"])
     await handle.result()
-    undoing = asyncio.ensure_future(rescind("anna", "undo", handle.id, "--who", "the boss", "--yes"))
+    undoing = asyncio.ensure_future(
+        rescind("anna", "undo", handle.id, "--who", "the boss", "--leave", "toy.tell_world", "--yes")
+    )
     gate = await wait_for_request(sagas, handle, approvals=1)
     waiting = sagas.client.get_workflow_handle(gate.shown["workflow"])
     for name, reason in (("anna", "different approver"), ("cleo", "needs the group press")):
