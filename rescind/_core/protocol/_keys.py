@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from pydantic import JsonValue
 from pydantic_core import to_json
 
+from rescind._core.contract._sentences import APPROVAL_REASON_FIELD
+
 _PROVIDER_KEY_FORMAT = "rsc-{digest}"
 
 MAX_ID_BYTES = 255
@@ -138,7 +140,12 @@ def provider_undo_key(key: str) -> str:
 
 
 def compute_request_checksum(request: JsonValue) -> str:
-    """Hash a request, whatever the order of its fields, to see whether a replay computes the one in a history."""
+    """Hash a request, whatever the order of its fields, to see whether a replay computes the one in a history.
+
+    The request of a step that waits for an operator also has the reason for that wait, which does not count.
+    """
+    if isinstance(request, dict):
+        request = {name: value for name, value in request.items() if name != APPROVAL_REASON_FIELD}
     return hashlib.sha256(json.dumps(request, sort_keys=True).encode()).hexdigest()
 
 

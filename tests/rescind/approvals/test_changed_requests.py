@@ -300,6 +300,16 @@ async def test_script_resumes_no_stopped_workflow_with_a_changed_request(order, 
     assert await order.finish() == (None, ["mail old", "file new"])
 
 
+@pytest.mark.parametrize("stop", ["reject", "terminate"])
+async def test_script_resumes_a_stopped_workflow_whose_request_is_unchanged(order, stop):
+    await order.start(mail_bill, file_bill, pivot=mail_bill, approved=[mail_bill, file_bill])
+    await order.wait()
+    await (order.run("reject", "--note", "later") if stop == "reject" else order.handle.terminate())
+    await asyncio.wait([asyncio.ensure_future(order.finish())])
+    result = await order.run("resume", "--yes")
+    assert result.code == 3, result  # the call was made, and declined again
+
+
 @pytest.mark.release
 @pytest.mark.parametrize("is_after_decision", [False, True])
 async def test_scripted_resume_approves_no_changed_request(any_order, is_after_decision):
