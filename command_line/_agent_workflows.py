@@ -10,7 +10,7 @@ from pydantic import ValidationError
 from temporalio import workflow
 
 from rescind import SagaReport, SagaUndone, UndoIncomplete
-from rescind._core.saga._concurrency import run_shielded
+from rescind._core.saga._cancellation import run_shielded
 from rescind._core.saga._failure_notices import send_failure_notices
 from rescind.agents import AgentDone, RunAgent, RunAgentInput
 from rescind.agents._payloads import RUN_AGENT_WORKFLOW

@@ -17,9 +17,10 @@ from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._search import SagaSearch
 from rescind._core.ledger._views import SagaView
 from rescind._core.protocol._cases import Case, classify_step, may_be_undone_already
-from rescind._core.protocol._payloads import has_lookup, parse_origin
+from rescind._core.protocol._payloads import has_lookup
 from rescind._core.protocol._remains import get_compensation_name
 from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState
+from rescind._core.protocol._step_facts import parse_origin
 from rescind._operator._bulk_run import BulkResult, BulkRun, BulkTarget
 from rescind._operator._cases import format_count
 from rescind._operator._connection import Server

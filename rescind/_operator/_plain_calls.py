@@ -8,8 +8,8 @@ from temporalio.api.history.v1 import HistoryEvent
 from temporalio.client import Client
 from temporalio.service import RPCError, RPCStatusCode
 
+from rescind._core.protocol._activity_spec import is_internal_activity
 from rescind._core.protocol._checkpoint import KEYED_SAGAS_HEADER, SAGA_HEADER
-from rescind._core.protocol._payloads import is_internal_activity
 from rescind._core.protocol._saga_activities import BEGIN_UNWIND_ACTIVITY, SEAL_ACTIVITY_NAME
 from rescind._core.temporal_reads._call_decoder import is_of_step
 from rescind._core.temporal_reads._run_events import ActivityEvents, RunEvents

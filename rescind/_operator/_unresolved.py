@@ -10,8 +10,9 @@ from rescind._core.ledger._views import SagaView
 from rescind._core.protocol._cases import Case, classify_step
 from rescind._core.protocol._formatting import format_command
 from rescind._core.protocol._operator_input import ResultField, list_decision_options
-from rescind._core.protocol._payloads import has_lookup, parse_origin
+from rescind._core.protocol._payloads import has_lookup
 from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState
+from rescind._core.protocol._step_facts import parse_origin
 from rescind._operator._errors import ExitCode, Stopped
 from rescind.parsing import Unreadable
 from rescind.parsing._document import parse_document

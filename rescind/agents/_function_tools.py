@@ -13,9 +13,10 @@ from typing import Any, Unpack
 from pydantic import ValidationError
 from temporalio import activity
 
+from rescind._core.adapters import _marks
 from rescind._core.adapters._activity_adapter import get_adapter
 from rescind._core.adapters._activity_context import wait_if_awaitable
-from rescind._core.adapters._declaration import OWN_UNDO_ATTRIBUTE
+from rescind._core.adapters._declaration import REFUSALS_MARK
 from rescind._core.adapters._declines import NON_RETRYABLE
 from rescind._core.adapters._error_types import ErrorTypes
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES, undoable
@@ -137,10 +138,9 @@ def undoable_tool(
         lambda arguments: _check_call(function, arguments, refusals, declared),
         results.store,
     )
-    vars(do)["rescind_refusals"] = refusals  # for the refusal of a catch-all
-    vars(do)["rescind_declared_types"] = {  # the signature lacks rules such as `WHOLE`
-        key: info.rebuild_annotation() for key, info in function.arguments.model_fields.items()
-    }
+    REFUSALS_MARK.put(do, refusals)  # for the refusal of a catch-all
+    fields = function.arguments.model_fields
+    _marks.DECLARED_TYPES.put(do, {key: info.rebuild_annotation() for key, info in fields.items()})
     setattr(
         do,
         _WRAPPED_ATTRIBUTE,
@@ -161,9 +161,9 @@ def undoable_tool(
         with_defaults["rejected"] = [*rejected, NON_RETRYABLE]  # the worker tells it from a wrapped timeout
     if "effect_id" in options:
         with_defaults["effect_id"] = results.adapt_callback("effect_id", options["effect_id"])
-    vars(do)["rescind_source"] = function.source  # shows that this tool is another's compensation
+    _marks.SOURCE.put(do, function.source)  # shows that this tool is another's compensation
     if undo is tool:
-        setattr(undo_function, OWN_UNDO_ATTRIBUTE, True)
+        _marks.OWN_UNDO.put(undo_function, value=True)
     vars(do)["adapt_undo_args"] = partial(results.adapt_callback, "undo_args")  # for the default `undo_args`
     read = None if lookup is None else read_framework_tool(lookup, deps)
     is_first = name not in UNDOABLE_ACTIVITIES  # the workflow sandbox imports the declaration again
@@ -233,7 +233,7 @@ def _adapt_undo(undo: FrameworkFunction) -> Callable[..., Any]:
     adapted = _adapt(
         undo, undo.build_signature(), lambda arguments: nullcontext(undo.add_defaults(arguments))
     )
-    vars(adapted)["rescind_source"] = undo.source
+    _marks.SOURCE.put(adapted, undo.source)
     return adapted
 
 
@@ -251,8 +251,8 @@ def _adapt_read(
         lambda arguments: nullcontext(lookup.add_defaults(tool.add_defaults(arguments))),
         store,
     )
-    vars(adapted)["rescind_source"] = lookup.source
-    vars(adapted)["rescind_parameter_count"] = len(lookup.arguments.model_fields)
+    _marks.SOURCE.put(adapted, lookup.source)
+    _marks.PARAMETER_COUNT.put(adapted, len(lookup.arguments.model_fields))
     return adapted
 
 

@@ -10,8 +10,8 @@ from temporalio.client import Client, WorkflowHandle
 from temporalio.exceptions import WorkflowAlreadyStartedError
 from temporalio.service import RPCError, RPCStatusCode
 
+from rescind._core.protocol._activity_spec import truncate_summary
 from rescind._core.protocol._formatting import escape_markdown, format_command
-from rescind._core.protocol._payloads import truncate_summary
 from rescind._operator._connection import RPC_TIMEOUT, Server, server_from_client
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._pollers import recheck_unpolled_task_types

@@ -14,9 +14,10 @@ from rescind._core.ledger._operator_calls import OpenEffect, OpenSaga
 from rescind._core.ledger._results import OpenGate
 from rescind._core.protocol._guidance import get_guidance
 from rescind._core.protocol._operator_input import OperatorName, OperatorNote, ResultField
-from rescind._core.protocol._payloads import has_lookup, parse_origin
+from rescind._core.protocol._payloads import has_lookup
 from rescind._core.protocol._remains import get_compensation_name
 from rescind._core.protocol._states import RecordState
+from rescind._core.protocol._step_facts import parse_origin
 from rescind._core.reconciliation._advice import advise_on_step
 from rescind._core.recovery._preview_workflow import SagaUndoPreview
 from rescind._operator._errors import ExitCode, Stopped

@@ -10,10 +10,11 @@ from pydantic_core import to_json
 from temporalio import workflow
 from temporalio.exceptions import ActivityError, is_cancelled_exception
 
+from rescind._core.contract._catalogue import Catalogue
 from rescind._core.contract._errors import StepFailed, get_cause_message
 from rescind._core.contract._sensitive import find_secrets, find_sensitive_names, mask_fields
 from rescind._core.contract._sentences import PLAN_ARGUMENTS_REJECTED
-from rescind._core.contract._tool import AnyTool, Catalogue
+from rescind._core.contract._tool import AnyTool
 from rescind._core.saga._saga import Saga, get_saga_context
 from rescind.plans._activity_calls import check_resolved_arguments
 from rescind.plans._expressions import (

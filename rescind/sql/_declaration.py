@@ -11,6 +11,7 @@ from typing import Any, Concatenate, cast
 from temporalio import activity
 
 from rescind import Tool, ToolRefused, undoable
+from rescind._core.adapters import _marks
 from rescind._core.contract._activity_checks import read_signature
 from rescind.evidence import Refused
 from rescind.sql._markers import Change, Function, MarkerTable, classify_error
@@ -111,7 +112,7 @@ def undoable_transaction[**P, DoT, **Q, UndoT](
         raise ToolRefused(name or "?", problems)
     markers = MarkerTable(database, quote_table(table), is_async=inspect.iscoroutinefunction(do))
     forward, function = _define_activity(markers, do, name)
-    forward.rescind_is_transactional = True
+    _marks.TRANSACTIONAL.put(forward, value=True)
     backward, _ = _define_activity(markers, undo, f"undo_{name}", is_undo=True)
 
     async def look_up() -> Any:

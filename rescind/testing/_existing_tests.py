@@ -22,7 +22,7 @@ from temporalio.worker import (
 )
 
 from rescind._core._timings import TIMINGS
-from rescind._core.adapters import _declaration
+from rescind._core.adapters import _binding
 from rescind._core.adapters._activity_adapter import build_activity_tool
 from rescind._core.adapters._bytecode import may_call_idempotency_key
 from rescind._core.adapters._detection import list_returned_ids
@@ -107,7 +107,7 @@ class _TestPlugin(_plugin.RescindPlugin):
             return super()._adapt_activities(activities, config)
         bound = {name: each for each in activities if (name := get_activity_name(each))}
         _REGISTERED.update(bound)
-        with _drop_logs(["_keep_registered"], _declaration.__name__):  # a mock needs no lookup here
+        with _drop_logs(["_keep_registered"], _binding.__name__):  # a mock needs no lookup here
             return [_build_tool(name, bound) for name in bound if name in UNDOABLE_ACTIVITIES]
 
 

@@ -23,9 +23,10 @@ from temporalio.exceptions import ApplicationError
 from temporalio.testing import ActivityEnvironment
 
 from rescind._core.adapters._activity_adapter import get_adapter
+from rescind._core.contract._catalogue import Catalogue
 from rescind._core.contract._errors import RescindError
 from rescind._core.contract._models import Absent, Call, Receipt, Request, Restoration, Result
-from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool, Catalogue, Retries
+from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool, Retries
 from rescind._core.ledger._client import BeginResult
 from rescind._core.ledger._errors import LedgerNotInstalled, LedgerUnavailable
 from rescind._core.ledger._recovery import Claimed, Extent

@@ -11,7 +11,7 @@ from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.contract._tool import AnyTool
-from rescind._core.protocol._payloads import StepFacts, UnknownCompensation
+from rescind._core.protocol._step_facts import StepFacts, UnknownCompensation
 from rescind._core.protocol._undo_facts import AttemptFacts, LedgerFacts, LookupFacts, ToolFacts, UndoFacts
 from rescind._core.protocol._undo_rules import is_blind_repeat
 from rescind._core.worker.lookup._lookup import read_declaration

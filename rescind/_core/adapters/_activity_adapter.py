@@ -11,8 +11,10 @@ from typing import Any, NamedTuple
 
 from pydantic import JsonValue
 
+from rescind._core.adapters import _marks
 from rescind._core.adapters._activity_context import get_explicit_undo, provide_key
 from rescind._core.adapters._application_calls import call_application, make_blocking
+from rescind._core.adapters._binding import bind_declaration
 from rescind._core.adapters._bytecode import may_call_idempotency_key
 from rescind._core.adapters._declaration import UNCHECKED_RESTORATION, UndoableDeclaration
 from rescind._core.adapters._detection import CompletedCall
@@ -108,7 +110,7 @@ class ActivityAdapter(StepKind):
             get_function_name(self._undo) if callable(self._undo) else None
         )
         self.undo_names_key = callable(self._undo) and may_call_idempotency_key(self._undo)
-        self.is_transactional = hasattr(self._do, "rescind_is_transactional")  # unlike a mock of it
+        self.is_transactional = _marks.TRANSACTIONAL.is_on(self._do)  # unlike a mock of it
         self.decline_option = "refused" if declared.declarer is Declarer.UNDOABLE_TOOL else "rejected"
         self.takes_classifier = not self.is_transactional
 
@@ -378,7 +380,7 @@ class ActivityAdapter(StepKind):
 
 def build_activity_tool(declared: UndoableDeclaration, bound: Mapping[str, AnyFunction]) -> AnyTool:
     """Build a declaration's tool, preferring the worker's functions in `bound` to the declared ones."""
-    return ActivityAdapter(declared.bind(bound), bound).build_tool()
+    return ActivityAdapter(bind_declaration(declared, bound), bound).build_tool()
 
 
 def get_adapter(tool: AnyTool) -> ActivityAdapter | None:

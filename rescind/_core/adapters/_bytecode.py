@@ -13,6 +13,7 @@ import itertools
 from collections.abc import Callable
 from typing import Any
 
+from rescind._core.adapters import _marks
 from rescind._core.adapters._activity_context import idempotency_key
 
 
@@ -29,8 +30,8 @@ def may_call_idempotency_key(function: Callable[..., Any]) -> bool:
     outcome is unknown and the next one gets another answer, `protocol/_undo_facts.py` concludes that a deploy has added
     or removed the key. An edit that changes the answer for an unchanged function therefore looks like such a deploy.
     """
-    function = getattr(function, "rescind_source", function)  # `undoable_tool` wraps the author's function
-    function = inspect.unwrap(getattr(function, "__func__", function))  # a bound method has its code there
+    source: Any = _marks.SOURCE.get(function, function)
+    function = inspect.unwrap(getattr(source, "__func__", source))  # a bound method has its code there
     if not inspect.isfunction(function):
         return False
     for owner, attribute in itertools.pairwise(dis.get_instructions(function)):

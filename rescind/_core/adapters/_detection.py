@@ -1,11 +1,12 @@
 """Guesses whether equal calls without `effect_id` yielded one effect. Do not add to this guess: add an option instead.
 
 `worker/lookup/_fingerprints.py` hashes what `detect_shared_effect` returns, and stores it as the step's `fingerprint`.
-A step that declares `effect_id` keeps it in the fact `detected` instead. `ledger/sql/conflicts.sql` compares both, and
-has its own copies of the two prefixes. `is_name` shares this module's helpers, but does not affect the hash.
+A step that declares `effect_id` keeps it in the fact `detected` instead. `ledger/sql/conflicts.sql` compares both.
+The SQL scripts repeat the prefixes, and `tests/rescind/ledger/test_shared_literals.py` checks that they agree.
 
-The guess can only stop a saga or an undo, with a message that names the option. A rule that finds more IDs can stop
-more undos for an operator. One that finds fewer can let an undo remove a shared effect.
+A match stops a saga or an undo, with a message that names the option, so a rule that finds fewer IDs can let an undo
+remove a shared effect. One that finds more stops more undos, but can also remove a guard: `_generated_ids.py` builds
+on `list_returned_ids`, and lists what depends on it.
 
 Stored hashes are never recomputed: the ledger compares them with those of later calls, which a later release may make.
 So a refactoring is safe only if every input still gives the same text, byte for byte. If the text changes, open sagas
@@ -18,7 +19,7 @@ fails there shows a change to stored data, so correct the code and not the case.
 
 import json
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
@@ -40,15 +41,10 @@ ID_FIELD = re.compile(r"(?:^|_)(?:id|ref|reference|number)$|I[dD]$")
 _TOKEN = re.compile(r"(?=.*[A-Za-z])\S{5,200}")
 """Matches 5 to 200 characters with a letter and no space: `pi_3n` and `created`, but not `2026-01-01`."""
 
-_WORD = re.compile(r"[^\W_]+")
+WORD = re.compile(r"[^\W_]+")
 """Matches a run of letters and digits, so that `user-ann_2` has three words."""
 
-_LETTER = re.compile(r"[^\W\d_]")
-
-_SERIAL = re.compile(r"\d+|(?=.*\d).{4,}")
-"""Matches a word that a provider may have generated: `17` and `8f3a`, but not `s3` or `ec2`."""
-
-_Scalar = str | int | float
+Scalar = str | int | float
 
 
 @dataclass(frozen=True)
@@ -73,9 +69,9 @@ class CompletedCall:
     is_own_undo: bool = False
 
     @cached_property
-    def argument_values(self) -> set[_Scalar]:
+    def argument_values(self) -> set[Scalar]:
         """The numbers and non-empty strings in the arguments."""
-        return set(_list_values(self.arguments))
+        return set(list_values(self.arguments))
 
 
 class SharedEffect(NamedTuple):
@@ -91,7 +87,7 @@ class SharedEffect(NamedTuple):
 class _ResultReading(NamedTuple):
     """The new values of a result, which are those that no argument of the call has."""
 
-    ids: list[_Scalar]
+    ids: list[Scalar]
     """The new values that look like IDs."""
     undo_receives_new_value: bool
 
@@ -124,14 +120,9 @@ def detect_shared_effect(call: CompletedCall, scope: str) -> SharedEffect | None
     return None
 
 
-def list_returned_ids(call: CompletedCall) -> list[_Scalar]:
+def list_returned_ids(call: CompletedCall) -> list[Scalar]:
     """Return the values in a result that look like IDs, and are not arguments of the call."""
     return _read_result(call).ids
-
-
-def find_generated_ids(call: CompletedCall) -> set[_Scalar]:
-    """Return those of the returned IDs that are not names, as `is_name` defines them."""
-    return {each for each in list_returned_ids(call) if not _is_made_of(each, call.argument_values)}
 
 
 def _read_result(call: CompletedCall) -> _ResultReading:
@@ -145,9 +136,9 @@ def _read_result(call: CompletedCall) -> _ResultReading:
     names = {value for value in arguments if isinstance(value, str)} or arguments
     undo_receives_name = not undo_values.isdisjoint(names)
     # Only the last word of each argument is distinctive: `ann` in `user-ann`.
-    last_words = {word for value in arguments for word in _WORD.findall(str(value))[-1:]}
+    last_words = {word for value in arguments for word in WORD.findall(str(value))[-1:]}
 
-    ids = list[_Scalar]()
+    ids = list[Scalar]()
     for field, value in new_values:
         is_passed = value in undo_values
         if _is_id(call, field, value, last_words, is_passed=is_passed, undo_receives_name=undo_receives_name):
@@ -158,7 +149,7 @@ def _read_result(call: CompletedCall) -> _ResultReading:
 def _is_id(
     call: CompletedCall,
     field: str,
-    value: _Scalar,
+    value: Scalar,
     last_words: set[str],
     *,
     is_passed: bool,
@@ -185,7 +176,7 @@ def _is_id(
     if is_passed and not undo_receives_name:
         return True  # such an undo can tell only by the result what to remove
     is_token = isinstance(value, str) and bool(_TOKEN.fullmatch(value))
-    is_derived = is_token and not last_words.isdisjoint(_WORD.findall(str(value)))
+    is_derived = is_token and not last_words.isdisjoint(WORD.findall(str(value)))
     is_opaque = is_token and any(map(str.isdigit, str(value)))
     is_in_id_field = bool(ID_FIELD.search(field))
     if is_passed:
@@ -198,65 +189,23 @@ def _is_id(
     return is_in_id_field or is_opaque
 
 
-def _collect_undo_values(call: CompletedCall) -> set[_Scalar]:
+def _collect_undo_values(call: CompletedCall) -> set[Scalar]:
     """Return the values in the compensation's arguments, or none if it never receives the result."""
     if call.derive_undo_arguments:
         with suppress(Exception):  # the undo reports an error in `undo_args`
             arguments = to_jsonable_python(call.derive_undo_arguments(), serialize_unknown=True)
-            return set(_list_values(arguments))
+            return set(list_values(arguments))
     return set()
 
 
-def is_name(identifier: JsonValue, arguments: JsonValue) -> bool:
-    """Return whether an ID is made of the call's arguments, and not generated by the provider.
-
-    For the user `ada`, both `on-call/ada` and `arn:aws:iam::123456789012:user/ada` are names. For the order `o-17`,
-    neither `ticket-17` nor `o-17-8f3a` is one.
-
-    No fingerprint depends on the answer. It only limits the evidence of `worker/lookup/_reused_names.py`, and so
-    reaches the fact `new_name`: a name can be used again for a new effect, whereas an equal generated ID means the same
-    effect.
-    """
-    return _is_made_of(identifier, _list_values(arguments))
-
-
-def _is_made_of(identifier: JsonValue, argument_values: Iterable[_Scalar]) -> bool:
-    texts = set(map(str, argument_values))
-    if str(identifier).endswith(tuple(map("/{}".format, texts))):  # `groups/7/members/42`
-        return True
-    words = _split_words(*map(str, _list_values(identifier)))
-    argument_words = set(_split_words(*texts))
-    if argument_words.issuperset(words):  # `7:42`
-        return True
-
-    # Otherwise a whole argument with a letter must follow the last generated word, as in `123456789012:ada`.
-    tail_start = 0
-    for position, word in enumerate(words):
-        if word not in argument_words and _SERIAL.fullmatch(word):
-            tail_start = position + 1
-    if argument_words.isdisjoint(words[tail_start:]):  # saves a pass over a large request
-        return False
-    tail = _join_words(words[tail_start:])
-    return any(_join_words(_split_words(text)) in tail for text in filter(_LETTER.search, texts))
-
-
-def _split_words(*texts: str) -> list[str]:
-    return _WORD.findall(" ".join(texts).lower())
-
-
-def _join_words(words: Sequence[str]) -> str:
-    """Put a space on both sides of each word, so that a search for a substring finds only whole words."""
-    return f" {' '.join(words)} "
-
-
-def _list_values(value: JsonValue) -> list[_Scalar]:
+def list_values(value: JsonValue) -> list[Scalar]:
     return [scalar for _, scalar in _list_scalars(value)]
 
 
-def _list_scalars(value: JsonValue) -> list[tuple[str, _Scalar]]:
+def _list_scalars(value: JsonValue) -> list[tuple[str, Scalar]]:
     """Return the numbers and non-empty strings in a value, each with the name of its innermost field."""
     pending = [("", value)]
-    scalars = list[tuple[str, _Scalar]]()
+    scalars = list[tuple[str, Scalar]]()
     while pending:
         field, item = pending.pop()
         match item:

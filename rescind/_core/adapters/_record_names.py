@@ -3,7 +3,8 @@
 Do not add to this guess: add an option instead.
 
 The ledger stores the hash of each name among the step's `resources`, and takes two steps to have changed the same
-record if they have a name in common. That can only stop an undo, with a message that names the option.
+record if they have a name in common. A match can stop an undo, with a message that names the option. A step with
+resources also no longer gets a path for its detected ID: see `used_paths` in conflicts.sql.
 
 Stored hashes are never recomputed, so every input must keep its text, byte for byte. Otherwise the undo of a step from
 before a deploy can overwrite a later saga's change without an alert. `tests/rescind/adapters/test_detection.py` has the

@@ -32,6 +32,7 @@ from temporalio import activity
 from temporalio.contrib.pydantic import pydantic_data_converter
 from temporalio.converter import PayloadConverter, value_to_type
 
+from rescind._core.adapters import _marks
 from rescind._core.adapters._declared_types import to_checkable_type
 from rescind._core.adapters._encoding import (
     decode_value,
@@ -138,8 +139,7 @@ class AdaptedSignature:
         target = get_call_target(function)
         hints = typing.get_type_hints(getattr(target, "func", target))
         self._annotations = typing.get_type_hints(getattr(target, "func", target), include_extras=True)
-        # `undoable_tool` sets this attribute, for the rules that its function's signature lacks.
-        self._declared_types = getattr(target, "rescind_declared_types", self._annotations)
+        self._declared_types = _marks.DECLARED_TYPES.get(target, self._annotations)
         declared = list(inspect.signature(target).parameters.values())
         if declared and not inspect.ismethod(target) and declared[0].name == "self":
             del declared[0]

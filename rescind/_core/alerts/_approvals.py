@@ -21,6 +21,7 @@ from rescind._core.approvals._payloads import RequestApprovalInput
 from rescind._core.contract._sensitive import mask_fields
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._results import OpenGate
+from rescind._core.protocol._activity_spec import truncate_summary
 from rescind._core.protocol._formatting import (
     escape_markdown,
     format_approver_count,
@@ -29,7 +30,7 @@ from rescind._core.protocol._formatting import (
     quote_request,
 )
 from rescind._core.protocol._keys import get_application_queue, parse_saga_id, provider_key
-from rescind._core.protocol._payloads import Notice, NoticeText, truncate_summary
+from rescind._core.protocol._payloads import Notice, NoticeText
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE, make_system_workflow_id
 from rescind._core.sweeper._delivery import SendSweepAlert
 from rescind._core.worker.coordination._start_recovery import send_notice

@@ -45,9 +45,9 @@ from rescind._core.alerts._models import (
 from rescind._core.contract._errors import get_cause_message
 from rescind._core.contract._models import FrozenModel
 from rescind._core.contract._tool_names import format_tool_name
+from rescind._core.protocol._activity_spec import ActivitySpec, truncate_summary
 from rescind._core.protocol._formatting import escape_markdown
 from rescind._core.protocol._keys import parse_saga_id, provider_key
-from rescind._core.protocol._payloads import ActivitySpec, truncate_summary
 from rescind._core.protocol._system_workflows import (
     ReconcileInput,
     ReconciliationProgress,

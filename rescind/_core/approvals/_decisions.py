@@ -1,4 +1,15 @@
-"""Validates approval decisions and determines how many approvers a step needs."""
+"""Validates approval decisions and determines how many approvers a step needs.
+
+Workflows choose commands by these answers, so a changed one needs a `Patch`:
+
+- `approvals_for` and `count_approvers` decide whether a step waits. `worker/internal/_approvals.py` and the checks of
+  `rescind/plans/` ask too, and must get the same answer.
+- `is_denied` decides whether a saga past its pivot waits for an operator, and whether a plan or an agent goes on.
+- `parse_approval_decision` and `match_decision_to_step` run in the Update's handler (`saga/_decision_router.py`), so a
+  replay applies them to decisions that were accepted earlier. The CLI and the console parse a decision in advance.
+
+`tests/rescind/approvals/test_decisions.py` has a table of cases for these rules.
+"""
 
 from enum import StrEnum
 

@@ -8,8 +8,8 @@ from typing import Annotated
 from pydantic import Field
 
 from rescind._core.contract._models import FrozenModel, Grade
+from rescind._core.protocol._activity_spec import ActivitySpec
 from rescind._core.protocol._operator_input import OperatorName
-from rescind._core.protocol._payloads import ActivitySpec
 from rescind._core.protocol._report import Outcome, Record, SagaReport, StepReport
 from rescind._core.protocol._status import SagaStatus
 

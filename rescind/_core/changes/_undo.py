@@ -35,9 +35,9 @@ from rescind._core.changes._payloads import (
 )
 from rescind._core.contract._errors import get_cause_message
 from rescind._core.contract._models import Grade
+from rescind._core.protocol._activity_spec import truncate_summary
 from rescind._core.protocol._formatting import escape_markdown
 from rescind._core.protocol._keys import parse_saga_id
-from rescind._core.protocol._payloads import truncate_summary
 from rescind._core.protocol._report import MAX_REPORT_STEPS, Outcome, SagaReport
 from rescind._core.protocol._states import RecordState, SagaState
 from rescind._core.protocol._system_workflows import (

@@ -4,8 +4,9 @@ Delete it together with `Patch.EXACT_COMPENSATION`.
 """
 
 from rescind._core.own_undo._matching import CompensationCall
+from rescind._core.protocol._activity_spec import ActivitySpec
 from rescind._core.protocol._checkpoint import SagaCheckpoint
-from rescind._core.protocol._payloads import ActivitySpec, BeginUnwindResult, SagaRef
+from rescind._core.protocol._payloads import BeginUnwindResult, SagaRef
 from rescind._core.protocol._saga_activities import COMPENSATED_STATES, MatchedStep
 
 

@@ -41,7 +41,7 @@ from rescind._core.protocol._saga_activities import (
 )
 from rescind._core.protocol._states import CLEARED_STATES, RecordState
 from rescind._core.saga._block import SagaBlock
-from rescind._core.saga._concurrency import run_shielded, wait_shielded
+from rescind._core.saga._cancellation import run_shielded, wait_shielded
 from rescind._core.saga._patches import MAX_MARKER_NAME_BYTES, Marker, Patch
 from rescind._core.saga._registry import current_handler, find_unkeyed_block
 from rescind._core.saga._saga import get_current_saga

@@ -25,7 +25,6 @@ from rescind._core.protocol._payloads import (
     UNKNOWN_TOOL_UNDO_SPEC,
     ForwardInput,
     SettleInput,
-    StepOrigin,
     StepResult,
     UndoInput,
 )
@@ -37,6 +36,7 @@ from rescind._core.protocol._saga_activities import (
     MarkStuckInput,
 )
 from rescind._core.protocol._states import RecordState
+from rescind._core.protocol._step_facts import StepOrigin
 from rescind._core.temporal_reads._history_call import HistoryCall, Role
 from rescind._core.temporal_reads._run_events import root_failure_message
 

@@ -33,7 +33,8 @@ from temporalio.client import Client
 
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._step_kind import can_duplicate, choose_repeat
-from rescind._core.contract._tool import AnyTool, Catalogue
+from rescind._core.contract._catalogue import Catalogue
+from rescind._core.contract._tool import AnyTool
 from rescind._core.failover._history_scan import HistoryScan
 from rescind._core.failover._ledger_rebuild import LedgerRebuilder
 from rescind._core.failover._restore_check import check_for_restore

@@ -1,4 +1,4 @@
-"""Shortens a step's origin, which is stored in its row and in the journal. `unpack_origin` in journal.sql restores it.
+"""Shortens a step's origin, which is stored in its row and in the journal. `unpack_origin` in steps.sql restores it.
 
 This is a stored format, and `unpack_origin` repeats it, so the values and the order below never change. A member that
 they do not list is stored as it is, so a new member of `StepOrigin` needs no edit here.

@@ -1,7 +1,7 @@
-"""`StepRow`, the one form in which the ledger gives a worker a step, and the three answers that contain it.
+"""`StepRow`, the step that a worker settles, undoes or fetches, and the three answers that contain it.
 
-`describe_step` in journal.sql builds the row. A field's name is a key in that JSON, as in `_results.py`. Durations are
-in seconds.
+`describe_step` in steps.sql builds the row. A field's name is a key in that JSON, as in `_results.py`. Durations are
+in seconds. Lists of steps have rows of their own, such as `OutstandingEffectRow` and `OpenEffect`.
 """
 
 from dataclasses import dataclass
@@ -12,8 +12,8 @@ from pydantic import Field
 
 from rescind._core.ledger._results import StoredOrigin
 from rescind._core.ledger._values import StoredJson
-from rescind._core.protocol._payloads import StepFacts, StepOrigin, parse_origin
 from rescind._core.protocol._states import RecordState
+from rescind._core.protocol._step_facts import StepFacts, StepOrigin, parse_origin
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -40,14 +40,10 @@ from rescind._core.own_undo._matching import (
 from rescind._core.own_undo._opposite_steps import iter_effect_pages
 from rescind._core.protocol import _saga_activities as specs
 from rescind._core.protocol._keys import make_effect_key
-from rescind._core.protocol._payloads import (
-    StepResult,
-    UndoSpec,
-    build_undo_spec,
-    parse_origin,
-)
+from rescind._core.protocol._payloads import StepResult, UndoSpec, build_undo_spec
 from rescind._core.protocol._saga_activities import MatchedStep, RequestUndoResult
 from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState, SagaState
+from rescind._core.protocol._step_facts import parse_origin
 from rescind._core.worker.runtime._runtime import WorkerRuntime
 from rescind._core.worker.undo._undo_specs import choose_undo_specs
 

@@ -55,7 +55,7 @@ from rescind._core.own_undo._matching import (
     find_compensated_tools,
 )
 from rescind._core.own_undo._outbound_call import OutboundCall
-from rescind._core.own_undo._saga_undo import add_reported_grades, run_before_commit
+from rescind._core.own_undo._saga_undo import run_before_commit
 from rescind._core.protocol import _saga_activities as activities
 from rescind._core.protocol._keys import shorten_id
 from rescind._core.protocol._payloads import StepRef
@@ -64,7 +64,7 @@ from rescind._core.protocol._saga_activities import COMPENSATED_STATES, UNDONE_A
 from rescind._core.protocol._states import CLEARED_STATES, RecordState
 from rescind._core.saga import _call_scope
 from rescind._core.saga._block import SagaBlock, enclosing_blocks
-from rescind._core.saga._concurrency import (
+from rescind._core.saga._cancellation import (
     await_shielded,
     raise_if_evicted,
     redeliver_cancellation,
@@ -464,7 +464,7 @@ async def _record_overlap(params: activities.RecordOverlappingCallInput, match: 
         steps = [step for step in registry.list_steps(saga) if f"{saga}/{step.step}" in recorded.repeated]
         for step in steps:
             step.restoration = recorded.restoration
-            add_reported_grades(saga, [recorded.restoration.grade])
+            registry.add_grades(saga, [recorded.restoration.grade])
         if not steps or _call_scope.get_child_key_prefix():  # only a root workflow stores a report again
             continue
         report = registry.find_report(saga)
@@ -583,7 +583,7 @@ async def _record_undone(match: MatchedStep) -> None:
             if kept.step == match.step:
                 kept.state = recorded.state
                 kept.restoration = UNDONE_AFTER_COMMIT
-        add_reported_grades(match.saga, [UNDONE_AFTER_COMMIT.grade])
+        registry.add_grades(match.saga, [UNDONE_AFTER_COMMIT.grade])
 
 
 async def _skip_or_fail(record: Record, call: OutboundCall, match: MatchedStep | None = None) -> None:

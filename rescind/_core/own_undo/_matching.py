@@ -25,6 +25,7 @@ from typing import Any, NamedTuple, TypeAlias, cast
 
 from pydantic import BaseModel, JsonValue
 
+from rescind._core.adapters import _marks
 from rescind._core.adapters._activity_adapter import get_adapter
 from rescind._core.adapters._detection import ID_FIELD
 from rescind._core.adapters._encoding import PAYLOAD_WRAPPER_KEY, encode_value, get_payload_converter
@@ -109,8 +110,8 @@ def find_reversed_tools(tool: str) -> dict[str, Declaration]:
     return find_compensated_tools(None, opposite.name) | {
         item.tool.name: item
         for item in UNDOABLE_ACTIVITIES.values()
-        if getattr(item.declared.undo, "rescind_source", item.declared.undo)
-        == getattr(opposite.do, "rescind_source", opposite.do)
+        if _marks.SOURCE.get(item.declared.undo, item.declared.undo)
+        == _marks.SOURCE.get(opposite.do, opposite.do)
     }
 
 

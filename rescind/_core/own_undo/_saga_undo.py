@@ -8,20 +8,19 @@ a new `Patch`.
 """
 
 import asyncio
-from collections.abc import Coroutine, Iterable
+from collections.abc import Coroutine
 from typing import Any
 
 from temporalio import workflow
 
 from rescind._core.contract._errors import SagaRefused, UndoIncomplete
-from rescind._core.contract._models import Grade
 from rescind._core.contract._sentences import OTHER_RUN_ORIGIN
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.protocol._report import Outcome, Record, has_no_outstanding_effect
 from rescind._core.protocol._saga_activities import REQUEST_UNDO_ACTIVITY, RequestUndoInput, RequestUndoResult
 from rescind._core.protocol._states import CLEARED_STATES
 from rescind._core.saga._block import SagaBlock
-from rescind._core.saga._concurrency import redeliver_cancellation, run_shielded
+from rescind._core.saga._cancellation import redeliver_cancellation, run_shielded
 from rescind._core.saga._partial_rollback import roll_back_records
 from rescind._core.saga._registry import ensure_registry
 from rescind._core.saga._scheduling import start_internal_activity
@@ -136,12 +135,6 @@ async def _request_undo(context: SagaContext, step: str) -> RequestUndoResult:
     return found
 
 
-def add_reported_grades(saga: str, grades: Iterable[Grade]) -> None:
-    """Update the report that this run keeps of a saga that has ended."""
-    if report := ensure_registry().find_report(saga):
-        report.grades = sorted({*report.grades, *grades})
-
-
 async def _undo_in_ended_saga(own: SagaContext, step: str) -> None:
     """Undo a step as the ledger has it, and copy the outcome to every record and report that this run keeps."""
     found = await _request_undo(own, step)
@@ -151,7 +144,7 @@ async def _undo_in_ended_saga(own: SagaContext, step: str) -> None:
         current_live_details.set(None)  # the Web UI keeps showing the workflow's own sagas
         await undo_in_reverse(context, records, whole=False)
     own.steps.add_grades(context.steps.list_grades())
-    add_reported_grades(own.saga, context.steps.list_grades())
+    ensure_registry().add_grades(own.saga, context.steps.list_grades())
     by_step = {record.step: record for record in records}
     for kept in (*own.steps.records, *ensure_registry().list_steps(own.saga)):
         if record := by_step.get(kept.step):

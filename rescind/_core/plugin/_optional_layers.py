@@ -16,8 +16,9 @@ from typing import Any, NamedTuple, get_type_hints
 from pydantic import BaseModel, JsonValue, RootModel
 from temporalio import activity
 
+from rescind._core.contract._catalogue import Catalogue
 from rescind._core.contract._errors import ToolRefused
-from rescind._core.contract._tool import AnyTool, Catalogue
+from rescind._core.contract._tool import AnyTool
 from rescind._core.protocol._payloads import ForwardInput, SettleInput, UndoInput
 from rescind._core.worker.runtime._runtime import WorkerRuntime
 from rescind._temporal_compat import get_activity_name

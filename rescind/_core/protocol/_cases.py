@@ -1,8 +1,8 @@
 """Says why a step needs an operator: one `Case` for the many facts that the ledger has about the step.
 
-`classify_step` is the only function that ranks those facts. The ledger's `OpenEffect` and a reconciliation's
-`UnresolvedStep` both have them, so the commands, the console and the alerts see the same case. `_guidance.py` has
-what they say about it. A case is never stored.
+`classify_step` ranks those facts. The ledger's `OpenEffect` and a reconciliation's `UnresolvedStep` both have them, so
+the commands, the console and the alerts see the same case. `_guidance.py` has what they say about it. A case is never
+stored. The summary of all open cases has coarser kinds of its own, which `ledger/sql/cases.sql` ranks.
 """
 
 from collections.abc import Mapping

@@ -1,4 +1,4 @@
-"""The one reader of the text files that people write, such as policies, plans and declarations."""
+"""Reads the text files that people write, such as policies, plans and declarations."""
 
 import json
 from contextlib import nullcontext

@@ -23,9 +23,10 @@ from temporalio.common import RetryPolicy
 from rescind._core.contract._models import FrozenModel
 from rescind._core.contract._resources import fill_resource_templates
 from rescind._core.contract._tool import AnyTool
+from rescind._core.protocol._activity_spec import ActivitySpec
 from rescind._core.protocol._keys import shorten_id
 from rescind._core.protocol._labels import SagaLabels
-from rescind._core.protocol._payloads import ActivitySpec, SagaRef
+from rescind._core.protocol._payloads import SagaRef
 
 ResourceName: TypeAlias = str | tuple[str, ...]
 """A path such as `crm/o-17` or `files/app/reports/q3.txt`, or its segments."""

@@ -6,7 +6,8 @@ from pydantic import Field, JsonValue
 
 from rescind._core.adapters._declines import CallError
 from rescind._core.contract._models import FrozenModel
-from rescind._core.protocol._payloads import ActivitySpec, ForwardInput, SagaRef, StepRef, StepResult
+from rescind._core.protocol._activity_spec import ActivitySpec
+from rescind._core.protocol._payloads import ForwardInput, SagaRef, StepRef, StepResult
 from rescind.evidence._classification import AttemptOutcome
 
 REMOTE_CALL_WORKFLOW = "rescind.RemoteCall"

@@ -12,10 +12,10 @@ from temporalio.common import SearchAttributeKey
 
 from rescind._core.contract._models import FrozenModel, Grade, Restoration
 from rescind._core.own_undo._matching import CompensationCall
+from rescind._core.protocol._activity_spec import ActivitySpec
 from rescind._core.protocol._checkpoint import BeginUnwindInput
 from rescind._core.protocol._keys import make_effect_key
 from rescind._core.protocol._payloads import (
-    ActivitySpec,
     BeginChildUnwindInput,
     BeginUnwindResult,
     ChildWorkflowRef,

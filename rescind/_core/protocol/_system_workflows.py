@@ -12,10 +12,11 @@ from pydantic import BaseModel, Field
 from rescind._core.contract._errors import truncate_text
 from rescind._core.contract._models import FrozenModel
 from rescind._core.contract._stored_texts import read_undo_request
+from rescind._core.protocol._activity_spec import truncate_summary
 from rescind._core.protocol._formatting import escape_markdown, quote_text
 from rescind._core.protocol._keys import MAX_ID_BYTES, parse_saga_id, split_saga_id
 from rescind._core.protocol._operator_input import MAX_NOTE_CHARS, OperatorName, OperatorReason, Proof
-from rescind._core.protocol._payloads import Notice, NoticeText, StepRef, truncate_summary
+from rescind._core.protocol._payloads import Notice, NoticeText, StepRef
 from rescind._core.protocol._report import StepCounts
 
 OPERATIONS_QUEUE = "rescind-operations"

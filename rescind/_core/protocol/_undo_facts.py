@@ -36,7 +36,7 @@ from typing import Self
 
 from rescind._core.adapters._lookup import Baseline
 from rescind._core.protocol._evidence import Declared, Finding
-from rescind._core.protocol._payloads import StepFacts
+from rescind._core.protocol._step_facts import StepFacts
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -20,10 +20,10 @@ from rescind._core.alerts._dispatch import SEND_ALERT_ACTIVITY, SendAlertInput
 from rescind._core.alerts._models import Alert
 from rescind._core.contract._errors import TAKEN_OVER_FAILURE_TYPE, get_cause_message, get_failure_type
 from rescind._core.contract._models import Grade, Restoration
+from rescind._core.protocol._activity_spec import ActivitySpec
 from rescind._core.protocol._cases import UnresolvedReason
 from rescind._core.protocol._operator_input import Action, format_decision_summary
 from rescind._core.protocol._payloads import (
-    ActivitySpec,
     LateLook,
     SagaRef,
     SettleInput,

@@ -7,7 +7,7 @@ from temporalio.api.workflowservice.v1 import ResetActivityRequest
 from temporalio.client import Client
 from temporalio.service import RPCError
 
-from rescind._core.protocol._payloads import StepOrigin
+from rescind._core.protocol._step_facts import StepOrigin
 from rescind._core.temporal_reads._workflow_status import describe_workflow_or_none
 
 HOLD_OBSTACLES = {

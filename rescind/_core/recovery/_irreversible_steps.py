@@ -6,10 +6,10 @@ is a step's ID, or its tool's name, because step numbers vary between orders.
 
 from collections.abc import Collection
 
-from rescind._core.contract._tool import Catalogue
+from rescind._core.contract._catalogue import Catalogue
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._recovery import EffectOutline
-from rescind._core.protocol._payloads import parse_origin
+from rescind._core.protocol._step_facts import parse_origin
 from rescind._core.worker.undo._undo_specs import find_local_tool
 
 

@@ -20,9 +20,10 @@ from rescind._core.identity._statement import Statement
 from rescind._core.ledger._forward_sagas import ForwardSagas
 from rescind._core.ledger._operator_calls import KeepAnswer, KeepObstacle
 from rescind._core.ledger._report import list_workflow_sagas, strip_namespace
+from rescind._core.protocol._activity_spec import ActivitySpec
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._operator_input import Identity, OperatorName, OperatorNote, Proof
-from rescind._core.protocol._payloads import ActivitySpec, SagaRef
+from rescind._core.protocol._payloads import SagaRef
 from rescind._core.protocol._states import RecordState, SagaState
 from rescind._core.reconciliation._payloads import action_rejected_error
 from rescind._core.saga._scheduling import StepQueues, start_internal_activity

@@ -4,7 +4,7 @@ from datetime import timedelta
 
 from temporalio import workflow
 
-from rescind._core.protocol._payloads import ActivitySpec
+from rescind._core.protocol._activity_spec import ActivitySpec
 from rescind._core.protocol._system_workflows import (
     LAST_LOOK_ACTIVITY,
     LAST_LOOK_WORKFLOW,

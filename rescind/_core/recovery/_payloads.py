@@ -6,8 +6,8 @@ from pydantic import ConfigDict, Field
 from temporalio.exceptions import ApplicationError
 
 from rescind._core.contract._models import FrozenModel, Grade
+from rescind._core.protocol._activity_spec import ActivitySpec
 from rescind._core.protocol._operator_input import Identity
-from rescind._core.protocol._payloads import ActivitySpec
 from rescind._core.protocol._report import Record, StepCounts
 from rescind._core.protocol._system_workflows import UndoSagaInput
 

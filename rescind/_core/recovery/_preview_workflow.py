@@ -16,8 +16,9 @@ from rescind._core._timings import TIMINGS
 from rescind._core.contract._errors import get_cause_message
 from rescind._core.contract._models import FrozenModel
 from rescind._core.contract._tool import Risk
+from rescind._core.protocol._activity_spec import ActivitySpec
 from rescind._core.protocol._keys import split_version_queue
-from rescind._core.protocol._payloads import ActivitySpec, StepRef
+from rescind._core.protocol._payloads import StepRef
 from rescind._core.protocol._report import SagaReport
 from rescind._core.protocol._states import RecordState, SagaState
 from rescind._core.saga._patches import Patch

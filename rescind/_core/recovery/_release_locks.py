@@ -9,8 +9,8 @@ from rescind._core.contract._models import FrozenModel
 from rescind._core.identity._errors import ProofRejected
 from rescind._core.identity._statement import Statement
 from rescind._core.ledger._locks import LockEntry
+from rescind._core.protocol._activity_spec import ActivitySpec
 from rescind._core.protocol._operator_input import OperatorName, OperatorNote, Proof
-from rescind._core.protocol._payloads import ActivitySpec
 from rescind._core.saga._scheduling import start_internal_activity
 from rescind._core.worker.internal._approvals import identify_author
 from rescind._core.worker.runtime._runtime import WorkerRuntime

@@ -14,6 +14,7 @@ from temporalio import workflow
 from temporalio.exceptions import ActivityError, ApplicationError
 
 from rescind._core._timings import TIMINGS
+from rescind._core.contract._catalogue import Catalogue
 from rescind._core.contract._errors import (
     StepFailed,
     UndoIncomplete,
@@ -28,12 +29,12 @@ from rescind._core.contract._sentences import (
     NO_WAIVED_STEPS,
     REQUESTED_UNDO_PREFIX,
 )
-from rescind._core.contract._tool import Catalogue, Risk
+from rescind._core.contract._tool import Risk
 from rescind._core.ledger._recovery import EffectOutline
 from rescind._core.protocol._formatting import format_hashed_summary, mask_stored_request
 from rescind._core.protocol._keys import approval_digest, make_effect_key
 from rescind._core.protocol._operator_input import Action
-from rescind._core.protocol._payloads import UndoInput, parse_origin
+from rescind._core.protocol._payloads import UndoInput
 from rescind._core.protocol._report import (
     CompensationStatus,
     Outcome,
@@ -44,6 +45,7 @@ from rescind._core.protocol._report import (
 )
 from rescind._core.protocol._saga_activities import MARK_STUCK_ACTIVITY, StateAttributeValue
 from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState
+from rescind._core.protocol._step_facts import parse_origin
 from rescind._core.protocol._system_workflows import (
     SYSTEM_WORKFLOW_VERSION,
     UNDO_SAGA_WORKFLOW,
@@ -56,7 +58,7 @@ from rescind._core.reconciliation._payloads import (
 )
 from rescind._core.recovery._payloads import CLAIM_SAGA_ACTIVITY, ClaimSagaResult, undo_rejected_error
 from rescind._core.saga._approvals import ApprovalCoordinator
-from rescind._core.saga._concurrency import run_shielded
+from rescind._core.saga._cancellation import run_shielded
 from rescind._core.saga._outcome import raise_unwind_outcome
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._saga import QUERY

@@ -34,8 +34,8 @@ from rescind._core.contract._sensitive import find_secrets, mask_text
 from rescind._core.encryption._config import decode_failure_messages, get_workflow_converter
 from rescind._core.ledger._views import EffectView
 from rescind._core.protocol import _keys
+from rescind._core.protocol._activity_spec import is_internal_activity
 from rescind._core.protocol._locks import CHECK_ONCE_ACTIVITY, WAIT_FOR_LOCKS_ACTIVITY
-from rescind._core.protocol._payloads import is_internal_activity
 from rescind._core.protocol._remote_calls import CALL_NOT_ENDED_FAILURE_TYPE
 from rescind._core.protocol._saga_activities import AWAIT_DECISION_ACTIVITY
 from rescind._core.protocol._states import RecordState, SagaState

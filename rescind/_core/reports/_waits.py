@@ -13,8 +13,8 @@ from rescind._core.contract._models import FrozenModel
 from rescind._core.contract._sentences import LAST_ERROR_PREFIX
 from rescind._core.contract._stored_texts import is_wait_message
 from rescind._core.protocol import _keys
+from rescind._core.protocol._activity_spec import is_internal_activity
 from rescind._core.protocol._formatting import quote_text
-from rescind._core.protocol._payloads import is_internal_activity
 from rescind._core.saga._step import PLUGIN_ADVICE, format_registration_advice
 
 UNREGISTERED_MESSAGE = "is not registered on this worker"

@@ -25,8 +25,9 @@ from rescind._core.contract._errors import truncate_and_escape
 from rescind._core.contract._models import UndoReason
 from rescind._core.contract._stored_texts import is_decision_timer
 from rescind._core.ledger._forward_sagas import StepProgress
+from rescind._core.protocol._activity_spec import is_internal_activity
 from rescind._core.protocol._keys import parse_saga_id, prefix_with_saga_key, shorten_activity_id, shorten_id
-from rescind._core.protocol._payloads import ForwardInput, UndoInput, is_internal_activity
+from rescind._core.protocol._payloads import ForwardInput, UndoInput
 from rescind._core.protocol._saga_activities import DECLARE_PIVOT_ACTIVITY, RECORD_EXPLICIT_UNDO_ACTIVITY
 from rescind._core.protocol._states import GateState
 from rescind._core.protocol._system_workflows import REFRESH_SIGNAL

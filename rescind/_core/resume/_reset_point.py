@@ -36,8 +36,8 @@ from rescind._core.contract._models import FrozenModel
 from rescind._core.ledger._forward_sagas import ForwardSagas
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol import _saga_activities as activities
+from rescind._core.protocol._activity_spec import is_internal_activity
 from rescind._core.protocol._keys import parse_saga_id
-from rescind._core.protocol._payloads import is_internal_activity
 from rescind._core.protocol._remote_calls import FINISH_REMOTE_ACTIVITY
 from rescind._core.resume._closed_run import ClosedRun, RunCall
 from rescind._core.temporal_reads._workflow_status import (

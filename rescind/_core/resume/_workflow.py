@@ -24,9 +24,9 @@ from rescind._core.contract._models import FrozenModel
 from rescind._core.identity._errors import ProofRejected
 from rescind._core.identity._statement import Statement
 from rescind._core.ledger._forward_sagas import ForwardSagas
+from rescind._core.protocol._activity_spec import ActivitySpec
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._operator_input import OperatorName, OperatorNote, Proof
-from rescind._core.protocol._payloads import ActivitySpec
 from rescind._core.protocol._system_workflows import REFRESH_SIGNAL, reconciliation_id
 from rescind._core.reconciliation._payloads import action_rejected_error
 from rescind._core.resume._reset_point import ResetPlan, plan_reset

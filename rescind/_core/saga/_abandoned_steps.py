@@ -12,7 +12,7 @@ from rescind._core.contract._errors import StepFailed
 from rescind._core.protocol._report import (
     Record,
 )
-from rescind._core.saga._concurrency import is_workflow_cancelled, run_shielded
+from rescind._core.saga._cancellation import is_workflow_cancelled, run_shielded
 from rescind._core.saga._partial_rollback import format_unresolved_state, roll_back_steps, wait_for_rollbacks
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._rollback_state import SavepointScope, get_savepoint_scope

@@ -51,10 +51,11 @@ from rescind._core.contract._sentences import (
     CHILD_REMAINS,
     STEP_FAILED,
 )
+from rescind._core.protocol._activity_spec import truncate_summary
 from rescind._core.protocol._checkpoint import ChildSagaPosition, SagaCheckpoint
 from rescind._core.protocol._formatting import escape_markdown
 from rescind._core.protocol._keys import parse_saga_id, shorten_id
-from rescind._core.protocol._payloads import ChildWorkflowRef, truncate_summary
+from rescind._core.protocol._payloads import ChildWorkflowRef
 from rescind._core.protocol._report import Record, SagaReport
 from rescind._core.protocol._saga_activities import (
     CHECK_CHILD_ACTIVITY,
@@ -62,7 +63,7 @@ from rescind._core.protocol._saga_activities import (
     CheckChildInput,
 )
 from rescind._core.protocol._states import RecordState
-from rescind._core.saga._concurrency import await_shielded
+from rescind._core.saga._cancellation import await_shielded
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._preconditions import require_plugin
 from rescind._core.saga._scheduling import choose_id, start_internal_activity

@@ -22,7 +22,7 @@ from rescind._core.protocol._checkpoint import (
     encode_header,
 )
 from rescind._core.saga._block import SagaBlock, enclosing_blocks
-from rescind._core.saga._concurrency import (
+from rescind._core.saga._cancellation import (
     is_workflow_cancelled,
 )
 from rescind._core.saga._patches import Patch

@@ -19,12 +19,12 @@ from rescind._core.contract._errors import (
     get_cause_message,
 )
 from rescind._core.contract._models import FrozenModel
+from rescind._core.protocol._activity_spec import InternalName, truncate_summary
 from rescind._core.protocol._keys import (
     parse_saga_id,
     prefix_with_saga_key,
     provider_key,
 )
-from rescind._core.protocol._payloads import InternalName, truncate_summary
 from rescind._core.protocol._report import Outcome, SagaReport
 from rescind._temporal_compat import get_activity_name
 

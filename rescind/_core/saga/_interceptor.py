@@ -38,11 +38,12 @@ from rescind._core.approvals._payloads import (
     REQUEST_APPROVAL_ACTIVITY,
     REQUEST_DECISION_ACTIVITY,
 )
+from rescind._core.contract._catalogue import Catalogue
 from rescind._core.contract._errors import SagaUndone, UndoIncomplete
-from rescind._core.contract._tool import Catalogue
 from rescind._core.contract._tracebacks import drop_engine_frames
+from rescind._core.protocol._activity_spec import is_internal_activity
 from rescind._core.protocol._checkpoint import SAGA_HEADER
-from rescind._core.protocol._payloads import ForwardInput, is_internal_activity
+from rescind._core.protocol._payloads import ForwardInput
 from rescind._core.protocol._remote_calls import FENCE_STEP_ACTIVITY
 from rescind._core.protocol._saga_activities import (
     MARK_STUCK_ACTIVITY,

@@ -28,7 +28,7 @@ from rescind._core.contract._errors import SagaRefused
 from rescind._core.protocol._formatting import format_command
 from rescind._core.protocol._payloads import Notice, NoticeText
 from rescind._core.protocol._saga_activities import SEND_NOTICE_ACTIVITY
-from rescind._core.saga._concurrency import wait_shielded
+from rescind._core.saga._cancellation import wait_shielded
 from rescind._core.saga._patches import Marker, Patch
 from rescind._core.saga._scheduling import start_internal_activity
 from rescind._core.saga._state import SagaContext

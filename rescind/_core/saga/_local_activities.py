@@ -22,7 +22,7 @@ from temporalio.exceptions import ActivityError, ApplicationError, CancelledErro
 from rescind._core._timings import TIMINGS
 from rescind._core.contract._tool import MAX_QUICK_TIMEOUT, AnyTool
 from rescind._core.protocol._payloads import StepResult, UndoSpec
-from rescind._core.saga._concurrency import raise_if_evicted
+from rescind._core.saga._cancellation import raise_if_evicted
 from rescind._core.saga._patches import Marker, Patch
 from rescind._core.saga._quick_calls import (
     QUICK_STEPS_EXTERN_FUNCTION,

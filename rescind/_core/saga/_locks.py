@@ -26,7 +26,7 @@ from rescind._core.contract._errors import SagaRefused, StepFailed, get_cause_me
 from rescind._core.protocol import _locks
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._report import Record
-from rescind._core.saga._concurrency import is_workflow_cancelled
+from rescind._core.saga._cancellation import is_workflow_cancelled
 from rescind._core.saga._labels import build_labels
 from rescind._core.saga._patches import Marker, Patch
 from rescind._core.saga._rollback_state import is_savepoint_rolled_back

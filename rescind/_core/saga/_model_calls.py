@@ -42,7 +42,7 @@ from rescind._core.contract._tool import AnyTool
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.protocol._states import RecordState
 from rescind._core.saga._agent_frameworks import model_request_counts
-from rescind._core.saga._concurrency import is_workflow_cancelled
+from rescind._core.saga._cancellation import is_workflow_cancelled
 from rescind._core.saga._model_writes import RefusedRepeat, fill_defaults, record_refusal
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._state import SagaContext

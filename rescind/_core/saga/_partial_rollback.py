@@ -18,8 +18,8 @@ from rescind._core.protocol._report import (
 )
 from rescind._core.protocol._saga_activities import READ_UNDO_ORDER_ACTIVITY
 from rescind._core.protocol._states import CLEARED_STATES
-from rescind._core.saga import _unwind
-from rescind._core.saga._concurrency import run_shielded
+from rescind._core.saga import _undo_reason, _unwind
+from rescind._core.saga._cancellation import run_shielded
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._scheduling import start_internal_activity
 from rescind._core.saga._state import SagaContext
@@ -100,7 +100,9 @@ async def roll_back_steps(
         await _unwind.cancel_steps_and_wait(context, records)
         context.local_activities.require_regular_activity()
         context.rollbacks.set_reason(
-            UndoReason(kind="rolled_back") if cause is None else _unwind.describe_undo_reason(context, cause)
+            UndoReason(kind="rolled_back")
+            if cause is None
+            else _undo_reason.describe_undo_reason(context, cause)
         )
         for child in [record for record in records if record.is_saga and record.state not in CLEARED_STATES]:
             outstanding = await _unwind.begin_child_unwind(context, child.step, child.seq)

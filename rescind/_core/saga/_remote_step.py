@@ -29,13 +29,12 @@ import asyncio
 import dataclasses
 from base64 import b64decode
 from collections.abc import Callable, Collection, Generator, Mapping
-from contextvars import ContextVar
 from datetime import timedelta
 from typing import Any, NoReturn
 
 from pydantic import JsonValue
 from pydantic_core import to_json
-from temporalio import client, exceptions, worker, workflow
+from temporalio import exceptions, workflow
 from temporalio.api.common.v1 import Payload
 from temporalio.common import RawValue, RetryPolicy
 from temporalio.exceptions import (
@@ -81,7 +80,8 @@ from rescind._core.protocol._remote_calls import (
     RemoteCallResult,
 )
 from rescind._core.protocol._states import RecordState
-from rescind._core.saga._concurrency import await_shielded, raise_if_evicted
+from rescind._core.saga._cancellation import await_shielded, raise_if_evicted
+from rescind._core.saga._forwarded_headers import NEXUS_HEADER_ENCODING, forwarded_headers
 from rescind._core.saga._intercepted_call import start_forward
 from rescind._core.saga._patches import Marker
 from rescind._core.saga._saga import Saga, get_saga_context
@@ -89,52 +89,6 @@ from rescind._core.saga._scheduling import make_activity_error, start_internal_a
 from rescind._core.saga._state import sensitive_in_call
 from rescind.evidence._classification import AttemptOutcome
 from rescind.evidence._exception_utils import error_message, iter_causes
-
-_NEXUS_HEADER_ENCODING = b"rescind/nexus-header"
-"""Marks a payload that holds the text of a Nexus header, so that it is stored like an activity's header."""
-
-_forwarded_headers = ContextVar[Mapping[str, Payload] | None]("rescind_forwarded_headers", default=None)
-"""Headers for the current task's activity and Nexus calls."""
-
-
-class ForwardedHeadersInterceptor(client.Interceptor, worker.Interceptor):
-    """Gives the call of `rescind.RemoteCall` the headers of its step's call.
-
-    It must precede the application's interceptors. The first interceptor is the last to see an outbound call, so the
-    step's headers then replace those that the others have set.
-    """
-
-    def workflow_interceptor_class(
-        self,
-        input: worker.WorkflowInterceptorClassInput,  # noqa: A002  (Temporal's own parameter)
-    ) -> type[worker.WorkflowInboundInterceptor]:
-        """See base class."""
-        return _ForwardedHeadersInbound
-
-
-class _ForwardedHeadersInbound(worker.WorkflowInboundInterceptor):
-    def init(self, outbound: worker.WorkflowOutboundInterceptor) -> None:
-        super().init(_ForwardedHeadersOutbound(outbound))
-
-
-class _ForwardedHeadersOutbound(worker.WorkflowOutboundInterceptor):
-    def start_activity(self, input: worker.StartActivityInput) -> workflow.ActivityHandle[Any]:  # noqa: A002  (Temporal's own parameter name)
-        if headers := _forwarded_headers.get():
-            return super().start_activity(dataclasses.replace(input, headers={**input.headers, **headers}))
-        return super().start_activity(input)
-
-    async def start_nexus_operation(
-        self,
-        input: worker.StartNexusOperationInput[Any, Any],  # noqa: A002  (Temporal's own parameter name)
-    ) -> workflow.NexusOperationHandle[Any]:
-        texts = {
-            name: value.data.decode()
-            for name, value in (_forwarded_headers.get() or {}).items()
-            if value.metadata.get("encoding") == _NEXUS_HEADER_ENCODING
-        }
-        if texts:
-            input.headers = {**(input.headers or {}), **texts}
-        return await super().start_nexus_operation(input)
 
 
 class RemoteStep:
@@ -219,7 +173,7 @@ class RemoteStep:
         except (ActivityError, NexusOperationError, asyncio.CancelledError) as error:
             raise_if_evicted()
             self._error = error
-            vars(error)["rescind_step"] = params.step  # `_unwind.py` reads it to name the failed step
+            vars(error)["rescind_step"] = params.step  # `_undo_reason.py` reads it to name the failed step
             in_flight = self._bound_in_flight_time(error, sent_at + self._timeout - workflow.now())
             await self._fail(params, began, error, self._classify(error), in_flight)
         if len(to_json(value)) > MAX_PAYLOAD_BYTES:
@@ -279,7 +233,7 @@ class RemoteStep:
         if isinstance(self._call, StartActivityInput):
             return self._call.headers
         return {
-            name: Payload(metadata={"encoding": _NEXUS_HEADER_ENCODING}, data=text.encode())
+            name: Payload(metadata={"encoding": NEXUS_HEADER_ENCODING}, data=text.encode())
             for name, text in (self._call.headers or {}).items()
         }
 
@@ -605,7 +559,7 @@ class RemoteCallWorkflow:
         timeout = timedelta(seconds=params.seconds)
         args = [decode_value(value, RawValue, converter) for value in params.args]
         headers = {name: Payload.FromString(b64decode(value)) for name, value in params.headers.items()}
-        _forwarded_headers.set(headers)
+        forwarded_headers.set(headers)
         result: Any
         if params.service is None:
             result = await workflow.execute_activity(

@@ -17,7 +17,7 @@ from temporalio import workflow
 
 from rescind._core.contract._models import FrozenModel
 from rescind._core.protocol._keys import parse_saga_id
-from rescind._core.saga._concurrency import raise_if_evicted
+from rescind._core.saga._cancellation import raise_if_evicted
 from rescind._core.saga._patches import Patch
 
 RETRY_MEMO_PREFIX = "rescind_retry_"

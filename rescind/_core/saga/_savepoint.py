@@ -11,7 +11,7 @@ from typing import Self
 
 from rescind._core.contract._errors import RollbackIncomplete
 from rescind._core.saga import _exit
-from rescind._core.saga._concurrency import is_workflow_cancelled, raise_if_evicted, run_shielded
+from rescind._core.saga._cancellation import is_workflow_cancelled, raise_if_evicted, run_shielded
 from rescind._core.saga._model_calls import ModelCall, ModelResponse
 from rescind._core.saga._partial_rollback import note_passed_calls, roll_back_steps, stop_saga
 from rescind._core.saga._rollback_state import SavepointScope, set_savepoint_scope

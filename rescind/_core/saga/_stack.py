@@ -19,7 +19,7 @@ from rescind._core.protocol._payloads import EFFECT_REMAINS_FAILURE_TYPE, LateLo
 from rescind._core.protocol._report import Record, sort_newest_first
 from rescind._core.protocol._states import CLEARED_STATES, RecordState
 from rescind._core.saga import _scheduling, _step
-from rescind._core.saga._concurrency import wait_shielded
+from rescind._core.saga._cancellation import wait_shielded
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._state import SagaContext
 

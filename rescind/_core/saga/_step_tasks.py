@@ -1,6 +1,7 @@
 """The tasks that run a saga's steps, and the steps whose result never reached the workflow's code.
 
 The answers choose commands, because a step that took effect unnoticed is undone before the next step or the commit.
+A changed answer therefore needs a `Patch`. `tests/rescind/saga/test_step_tasks.py` has the cases.
 """
 
 import asyncio
@@ -10,7 +11,7 @@ from weakref import WeakKeyDictionary
 
 from rescind._core.protocol._report import Record
 from rescind._core.protocol._states import RecordState
-from rescind._core.saga._concurrency import is_result_dropped
+from rescind._core.saga._cancellation import is_result_dropped
 from rescind._core.saga._step_records import StepRecords
 
 _APPLIED_OR_UNDOING = frozenset({RecordState.APPLIED, RecordState.UNDOING})

@@ -14,9 +14,9 @@ from temporalio.workflow import ChildWorkflowCancellationType, ParentClosePolicy
 
 from rescind._core._timings import TIMINGS
 from rescind._core.contract._errors import TAKEN_OVER_FAILURE_TYPE, SagaTakenOver, get_cause_message
+from rescind._core.protocol._activity_spec import truncate_summary
 from rescind._core.protocol._formatting import escape_markdown
 from rescind._core.protocol._keys import MAX_ID_BYTES
-from rescind._core.protocol._payloads import truncate_summary
 from rescind._core.protocol._report import (
     Record,
     SagaReport,

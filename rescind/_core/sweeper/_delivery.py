@@ -21,7 +21,7 @@ from rescind._core.alerts._dispatch import (
     SweepAlertInput,
 )
 from rescind._core.contract._errors import get_cause_message
-from rescind._core.protocol._payloads import ActivitySpec
+from rescind._core.protocol._activity_spec import ActivitySpec
 from rescind._core.saga._scheduling import start_internal_activity
 
 

@@ -40,7 +40,7 @@ from rescind._core.contract._sentences import SCHEDULE_NOTE_PREFIX
 from rescind._core.contract._stored_texts import read_schedule_settings
 from rescind._core.encryption._config import get_workflow_converter, require_keys
 from rescind._core.encryption._keys import EncryptionError, StrictKeyRing, make_missing_key_error
-from rescind._core.protocol._payloads import ActivitySpec
+from rescind._core.protocol._activity_spec import ActivitySpec
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE
 from rescind._core.saga._scheduling import start_internal_activity
 from rescind._core.sweeper._incidents import SweepAlertState, start_sweep_alert

@@ -19,8 +19,8 @@ from rescind._core.approvals._payloads import (
     REQUEST_DECISION_ACTIVITY,
 )
 from rescind._core.contract._models import FrozenModel, Restoration
+from rescind._core.protocol._activity_spec import ActivitySpec
 from rescind._core.protocol._payloads import (
-    ActivitySpec,
     FailedAttempt,
     FailedUndo,
     SagaRef,

@@ -21,9 +21,9 @@ from rescind._core.ledger._recovery import Unfinished
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._search import SagaSearch
 from rescind._core.protocol._keys import parse_saga_id
-from rescind._core.protocol._payloads import parse_origin
 from rescind._core.protocol._saga_activities import PAUSED_AFTER_COMMIT
 from rescind._core.protocol._states import SagaState
+from rescind._core.protocol._step_facts import parse_origin
 from rescind._core.temporal_reads._saga_history import read_saga_history
 from rescind._core.temporal_reads._workflow_status import (
     OwnerWorkflowStatus,

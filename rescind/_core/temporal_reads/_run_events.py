@@ -15,8 +15,8 @@ from temporalio.api.failure.v1 import Failure
 from temporalio.api.history.v1 import ActivityTaskScheduledEventAttributes, HistoryEvent
 from temporalio.converter import ActivitySerializationContext
 
+from rescind._core.protocol._activity_spec import is_internal_activity
 from rescind._core.protocol._checkpoint import SAGA_HEADER
-from rescind._core.protocol._payloads import is_internal_activity
 from rescind._core.protocol._saga_activities import SEAL_ACTIVITY_NAME
 
 LOCAL_ACTIVITY_MARKER = "core_local_activity"

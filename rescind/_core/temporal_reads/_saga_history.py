@@ -27,6 +27,7 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core._timings import TIMINGS
 from rescind._core.ledger._recovery import SagaOutline
+from rescind._core.protocol._activity_spec import is_internal_activity
 from rescind._core.protocol._checkpoint import (
     KEYED_SAGAS_HEADER,
     SAGA_HEADER,
@@ -35,14 +36,9 @@ from rescind._core.protocol._checkpoint import (
     make_untracked_header,
 )
 from rescind._core.protocol._keys import parse_saga_id, prefix_with_saga_key, shorten_activity_id
-from rescind._core.protocol._payloads import (
-    SealInput,
-    SettleInput,
-    StepRef,
-    is_internal_activity,
-    parse_origin,
-)
+from rescind._core.protocol._payloads import SealInput, SettleInput, StepRef
 from rescind._core.protocol._saga_activities import DECLARE_PIVOT_ACTIVITY, SEAL_ACTIVITY, SEAL_ACTIVITY_NAME
+from rescind._core.protocol._step_facts import parse_origin
 from rescind._core.temporal_reads._call_decoder import decode_input, is_of_step
 from rescind._core.temporal_reads._completed_steps import CompletionEvents
 from rescind._core.temporal_reads._run_events import ActivityEvents, read_parent_saga

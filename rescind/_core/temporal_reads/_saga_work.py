@@ -10,8 +10,9 @@ from temporalio.client import Client, WorkflowExecutionDescription
 
 from rescind._core._timings import TIMINGS
 from rescind._core.encryption._config import get_workflow_converter
+from rescind._core.protocol._activity_spec import is_internal_activity
 from rescind._core.protocol._keys import parse_saga_id
-from rescind._core.protocol._payloads import ForwardInput, is_internal_activity
+from rescind._core.protocol._payloads import ForwardInput
 from rescind._core.protocol._states import SagaState
 from rescind._core.protocol._system_workflows import RECONCILE_WORKFLOW, UNDO_SAGA_WORKFLOW
 from rescind._core.temporal_reads._call_decoder import decode_input, read_named_saga

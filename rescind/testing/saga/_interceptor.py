@@ -24,8 +24,9 @@ from temporalio.worker import (
 from temporalio.workflow import ActivityHandle, ChildWorkflowHandle
 
 from rescind._core.ledger._values import resource_scope
+from rescind._core.protocol._activity_spec import is_internal_activity
 from rescind._core.protocol._locks import LockRequest, OnceInput
-from rescind._core.protocol._payloads import ForwardInput, StepRef, UndoInput, is_internal_activity
+from rescind._core.protocol._payloads import ForwardInput, StepRef, UndoInput
 from rescind._core.protocol._remote_calls import BeginRemoteInput, FinishRemoteInput
 from rescind._core.protocol._saga_activities import DeclarePivotInput
 from rescind._core.saga._agent_frameworks import is_framework_read

@@ -10,7 +10,8 @@ import pytest
 import rescind
 from rescind import Request, idempotency_key
 from rescind._core.adapters._bytecode import may_call_idempotency_key
-from rescind._core.adapters._detection import CompletedCall, detect_shared_effect, is_name, list_returned_ids
+from rescind._core.adapters._detection import CompletedCall, detect_shared_effect, list_returned_ids
+from rescind._core.adapters._generated_ids import is_name
 from rescind._core.adapters._record_names import infer_record_name, infer_record_names
 from rescind._core.contract._models import ALL_FIELDS
 

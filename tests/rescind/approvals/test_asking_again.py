@@ -16,8 +16,8 @@ from rescind._core.protocol._keys import approval_digest
 from rescind._core.protocol._payloads import StepResult
 from rescind._core.protocol._states import RecordState
 from rescind._core.saga import _pivot
-from rescind._core.saga._concurrency import _MAX_WORKFLOW_TASK_BYTES
 from rescind._core.saga._patches import Patch
+from rescind._core.saga._throttle import _MAX_WORKFLOW_TASK_BYTES
 from rescind._core.worker.runtime._failures import permanent_error
 from tests.rescind import toy_world as toy
 from tests.rescind.approvals.workflow_run import HOUR, NOW, open_saga, status

@@ -7,7 +7,7 @@ from temporalio.api.failure.v1 import Failure
 from temporalio.converter import DataConverter
 from temporalio.exceptions import ApplicationError
 
-from rescind._core.saga._unwind import mask_error
+from rescind._core.saga._undo_reason import mask_error
 from tests.rescind.encryption.vault import IBAN
 
 

@@ -8,8 +8,8 @@ import pytest
 
 from rescind._core.identity._verifier import ProofVerifier
 from rescind._core.ledger._operator_calls import LookupFinding
+from rescind._core.protocol._activity_spec import ActivitySpec
 from rescind._core.protocol._operator_input import Action
-from rescind._core.protocol._payloads import ActivitySpec
 from rescind._core.protocol._states import OperatorAction
 from rescind._core.reconciliation._payloads import (
     OPERATOR_ACTION_ACTIVITY,

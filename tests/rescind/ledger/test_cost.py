@@ -7,7 +7,8 @@ from rescind._core.contract._models import Repeat
 from rescind._core.ledger._origins import pack_origin
 from rescind._core.ledger._requests import BeginRequest
 from rescind._core.ledger._results import EffectAddress
-from rescind._core.protocol._payloads import StepOrigin, UndoSpec
+from rescind._core.protocol._payloads import UndoSpec
+from rescind._core.protocol._step_facts import StepOrigin
 from rescind.ledger import Ledger
 
 UNDO = UndoSpec(

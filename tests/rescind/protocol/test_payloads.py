@@ -10,7 +10,8 @@ from rescind import Call, Request, Result, Retries, Sensitive, Tool
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.protocol import _payloads as payloads
-from rescind._core.protocol._payloads import ActivitySpec, ForwardInput, StepRef, UndoOrder, UndoSpec
+from rescind._core.protocol._activity_spec import ActivitySpec
+from rescind._core.protocol._payloads import ForwardInput, StepRef, UndoOrder, UndoSpec
 from tests.rescind.protocol.released import check_activity, check_payload
 from tests.rescind.toy_world import MAKE_THING
 from tests.rescind.worker.isolation.club import club_reward

@@ -8,7 +8,7 @@ from rescind import Grade, Restoration
 from rescind._core.adapters._lookup import Baseline
 from rescind._core.contract._sentences import NOT_OUR_UNDO_SUFFIX, UNREPEATED_MARK
 from rescind._core.protocol._evidence import Action, Declared, Finding
-from rescind._core.protocol._payloads import ReturnedCompensation, StepFacts, UnknownCompensation
+from rescind._core.protocol._step_facts import ReturnedCompensation, StepFacts, UnknownCompensation
 from rescind._core.protocol._undo_facts import AttemptFacts, LedgerFacts, LookupFacts, ToolFacts, UndoFacts
 from rescind._core.protocol._undo_rules import (
     compute_repeat_wait,

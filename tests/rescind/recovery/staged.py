@@ -29,10 +29,12 @@ from rescind._core.alerts._models import AlertConfig
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._requests import BeginRequest, FinishRequest, SettleRequest, UndoBeginRequest
 from rescind._core.ledger._results import EffectAddress
+from rescind._core.protocol._activity_spec import ActivitySpec
 from rescind._core.protocol._keys import provider_key, seal_digest
-from rescind._core.protocol._payloads import ActivitySpec, StepOrigin, build_undo_spec
+from rescind._core.protocol._payloads import build_undo_spec
 from rescind._core.protocol._saga_activities import OPEN_SAGA_QUERY, SEAL_ACTIVITY_NAME
 from rescind._core.protocol._states import UndoOutcome
+from rescind._core.protocol._step_facts import StepOrigin
 from rescind._core.reconciliation._activities import create_reconciliation_activities
 from rescind._core.recovery._activities import create_recovery_activities
 from rescind._core.recovery._keep import create_keep_activities

@@ -12,7 +12,7 @@ from temporalio.client import Client
 
 from rescind import Outcome, SagaState
 from rescind._core.protocol._system_workflows import reconciliation_id
-from rescind._core.saga._concurrency import MAX_CONCURRENT_UNDOS
+from rescind._core.saga._throttle import MAX_CONCURRENT_UNDOS
 from rescind.ledger import Ledger
 from rescind.plans import ExecutePlan, ExecutePlanInput, Plan
 from rescind.recovery import undo_id

@@ -40,7 +40,7 @@ from rescind._core.protocol._keys import (
     get_version_queue,
     split_version_queue,
 )
-from rescind._core.protocol._payloads import StepOrigin
+from rescind._core.protocol._step_facts import StepOrigin
 from rescind._core.protocol._system_workflows import reconciliation_id
 from rescind._core.reports._waits import Wait, WaitKind, WaitState
 from rescind._core.saga._saga import get_current_saga

@@ -14,7 +14,7 @@ from temporalio.client import WorkflowFailureError
 from temporalio.exceptions import ApplicationError
 
 from rescind import FailureNotice, Retries, Saga, saga_part, undoable
-from rescind._core.contract._tool import Catalogue
+from rescind._core.contract._catalogue import Catalogue
 from rescind.agents import AgentCalls
 from rescind.plans import Plan
 from rescind.plans._executor import PlanExecutor

@@ -16,7 +16,7 @@ from temporalio.service import RPCError
 from temporalio.worker import Worker
 
 from rescind import RescindPlugin, Saga
-from rescind._core.protocol._payloads import truncate_summary
+from rescind._core.protocol._activity_spec import truncate_summary
 from rescind.ledger import Ledger
 from rescind.reconciliation import reconciliation_id
 from tests.rescind.approvals.conftest import People
@@ -141,7 +141,7 @@ async def test_concurrent_steps_are_limited(
     sagas: Sagas, world: World, monkeypatch: pytest.MonkeyPatch, steps: int, most: int
 ) -> None:
     """No more run at a time than Temporal takes; all others follow."""
-    monkeypatch.setattr("rescind._core.saga._concurrency._MAX_CONCURRENT_STEPS", most)
+    monkeypatch.setattr("rescind._core.saga._throttle._MAX_CONCURRENT_STEPS", most)
     wide = Wide(world=world.name, steps=[f"s{n}" for n in range(steps)], fail=False)
     handle = await sagas.start(MakeWide.run, wide)
     await handle.result()

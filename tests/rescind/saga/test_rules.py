@@ -23,9 +23,8 @@ from rescind import (
 from rescind._core.approvals._decisions import NOT_APPROVED
 from rescind._core.protocol._checkpoint import ChildSagaPosition, SagaCheckpoint
 from rescind._core.protocol._payloads import OutstandingEffect, UndoOrder, build_undo_spec
-from rescind._core.saga import _exit, _preconditions, _unwind
+from rescind._core.saga import _exit, _preconditions, _undo_reason, _unwind
 from rescind._core.saga._block import SagaBlock
-from rescind._core.saga._concurrency import limit_concurrent_steps
 from rescind._core.saga._options import SagaOptions
 from rescind._core.saga._outcome import is_retryable
 from rescind._core.saga._phase import SagaProgress
@@ -35,6 +34,7 @@ from rescind._core.saga._scheduling import make_activity_error
 from rescind._core.saga._state import SagaContext
 from rescind._core.saga._step import needs_undo, read_failed_attempt
 from rescind._core.saga._system_workflows import _apply_undo_report, _mark_undo_interrupted
+from rescind._core.saga._throttle import limit_concurrent_steps
 from tests.rescind.saga.conftest import InWorkflow
 from tests.rescind.toy_world import MAKE_THING, TELL_WORLD
 
@@ -274,7 +274,7 @@ async def test_compensations_learn_why_they_run_without_the_secrets(in_workflow:
     def describe(error: BaseException) -> tuple[str, str | None, bool]:
         context = make_context()
         context.steps.add_read_only_secrets({"hunter2-secret"})
-        reason = _unwind.describe_undo_reason(context, error)
+        reason = _undo_reason.describe_undo_reason(context, error)
         return reason.kind, reason.step, "hunter2" in reason.message
 
     errors = [

@@ -13,7 +13,8 @@ from temporalio.testing import ActivityEnvironment
 from rescind import undoable
 from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.contract._tool import AnyTool
-from rescind._core.protocol._payloads import ForwardInput, parse_origin
+from rescind._core.protocol._payloads import ForwardInput
+from rescind._core.protocol._step_facts import parse_origin
 from rescind._core.worker.runtime import _tool_values
 from rescind._core.worker.runtime._origin import build_origin
 

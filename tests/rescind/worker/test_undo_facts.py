@@ -12,7 +12,8 @@ from rescind._core.adapters._lookup import Baseline, dump_baseline
 from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.ledger._step_row import UndoGo
 from rescind._core.protocol._evidence import Declared, Finding
-from rescind._core.protocol._payloads import StepFacts, UndoInput, build_undo_spec
+from rescind._core.protocol._payloads import UndoInput, build_undo_spec
+from rescind._core.protocol._step_facts import StepFacts
 from rescind._core.protocol._undo_facts import AttemptFacts, LedgerFacts, LookupFacts, ToolFacts, UndoFacts
 from rescind._core.worker.lookup._key_use import KeyDoubt
 from rescind._core.worker.lookup._lookup import NO_SIGHTING, Sighting

@@ -81,7 +81,7 @@ select grant_to_workers(variadic array[
     'record_conflict', 'find_later_step', 'conflict_of', 'find_undone_effect', 'list_equal_calls', 'has_neighbour',
     'list_namesakes', 'list_later_steps',
     -- forward.sql
-    'begin', 'remember', 'finish',
+    'begin', 'remember', 'finish', 'withdraw_attempt',
     -- settle.sql
     'fence', 'settle', 'record_lookup_failure',
     -- undo.sql
@@ -125,7 +125,7 @@ select grant_to_workers(variadic array[
     -- metrics.sql
     'read_gauges',
     -- calls.sql
-    'serves', 'prepare_call', 'require_keys', 'mark_encrypted', 'stored_digests', 'withdraw_attempt',
+    'serves', 'prepare_call', 'require_keys', 'mark_encrypted', 'stored_digests',
     -- indexes.sql
     'list_missing_indexes']);
 

@@ -4,6 +4,8 @@
 --
 -- `entered` and `this` are the saga's row before and after a change, and `was` and `become` the request's. A request is
 -- protected by the lock on its saga's row: see journal.sql.
+--
+-- tests/rescind/ledger/rules/approvals.txt states the rules.
 
 -- The answer that reports a request: see `GateAnswer` in _results.py.
 create or replace function approval_status(this gate) returns jsonb language sql volatile as $$

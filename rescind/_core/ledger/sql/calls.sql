@@ -34,6 +34,7 @@ begin
 end $$;
 
 -- Keep workers that cannot decrypt away from a saga. Passes on the result of the call that stored a ciphertext.
+-- Encryption came with ledger version 5, and `_MIN_ENCRYPTED_VERSION` in worker/runtime/_ledger.py repeats that number.
 create or replace function mark_encrypted(result jsonb, saga_id text) returns jsonb language plpgsql as $$
 declare
     entered saga;
@@ -54,20 +55,3 @@ create or replace function stored_digests(effect_key text) returns jsonb languag
         'request', (select digest from effect where key = effect_key),
         'approval', (select digest from gate where key = effect_key))
 $$;
-
--- Record that an attempt made no call, because the response of its `begin` or `undo_begin` never arrived.
-create or replace function withdraw_attempt(saga_id text, effect_key text, call_id text) returns jsonb
-language plpgsql as $$
-declare
-    entry journal;
-begin
-    perform enter(saga_id, null);  -- waits for that call, if it is still committing
-    select * into entry from journal where saga = saga_id and body ->> 'call_id' = call_id order by n desc limit 1;
-    if entry.event = 'begin' and entry.body -> 'effect' ? 'attempt' then
-        perform finish(saga_id, effect_key, (known_effect(saga_id, effect_key)).seq,
-            (entry.body -> 'effect' ->> 'attempt')::int, 'unmade', null, true, false, 0, null, '{}');
-    elsif entry.event = 'undo_begin' and (entry.body -> 'effect' ->> 'undo_try')::int > 0 then
-        perform undo_finish(saga_id, effect_key, (entry.body -> 'effect' ->> 'undo_try')::int, 'unmade', null, null);
-    end if;
-    return '{}';
-end $$;

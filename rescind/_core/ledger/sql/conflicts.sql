@@ -24,6 +24,8 @@
 -- The range from `path` to `path || '~'` has the path's descendants. Each `offset 0` keeps the planner from rearranging
 -- a subquery, so that it probes an index (see locks.sql), and many conditions repeat an index's definition in
 -- indexes.sql. Removing either changes no result, but can make an undo read a whole table.
+--
+-- tests/rescind/ledger/rules/conflicts.txt states the rules.
 
 -- A fingerprint that starts with `effect:` is a declared ID, which names the effect whatever the request was. Indexes
 -- call this function, so see indexes.sql before changing it.

@@ -10,6 +10,8 @@
 --
 -- `entered` and `this` are the saga's row before and after a change, and `was` and `become` the effect's. journal.sql
 -- has the rules for locks, epochs and `store` that every writing function follows.
+--
+-- tests/rescind/ledger/rules/failover.txt states the rules.
 
 -- Detection -----------------------------------------------------------------------------------------------------------
 

@@ -579,3 +579,20 @@ begin
     return jsonb_build_object('state', become.state, 'unproven', become.unproven, 'undone_by', undone_by(become),
         'is_held', has_forward_hold(become));
 end $$;
+
+-- Record that an attempt made no call, because the response of its `begin` or `undo_begin` never arrived.
+create or replace function withdraw_attempt(saga_id text, effect_key text, call_id text) returns jsonb
+language plpgsql as $$
+declare
+    entry journal;
+begin
+    perform enter(saga_id, null);  -- waits for that call, if it is still committing
+    select * into entry from journal where saga = saga_id and body ->> 'call_id' = call_id order by n desc limit 1;
+    if entry.event = 'begin' and entry.body -> 'effect' ? 'attempt' then
+        perform finish(saga_id, effect_key, (known_effect(saga_id, effect_key)).seq,
+            (entry.body -> 'effect' ->> 'attempt')::int, 'unmade', null, true, false, 0, null, '{}');
+    elsif entry.event = 'undo_begin' and (entry.body -> 'effect' ->> 'undo_try')::int > 0 then
+        perform undo_finish(saga_id, effect_key, (entry.body -> 'effect' ->> 'undo_try')::int, 'unmade', null, null);
+    end if;
+    return '{}';
+end $$;

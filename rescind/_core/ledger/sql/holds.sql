@@ -4,6 +4,9 @@
 -- `entered` and `this` are the saga's row before and after a change, and `was` and `become` the effect's. journal.sql
 -- has the rules for locks, epochs and `store` that every writing function follows. A hold is the fact `hold`, which has
 -- `who`, `until` and `is_forward`.
+--
+-- `resolve` (operators.sql) calls `hold_forward`. `begin` and `ask` apply `waits_for_holder`, and `store` ends the hold of
+-- a step that succeeds. tests/rescind/ledger/rules/holds.txt states the rules.
 
 -- Whether the step has a forward hold, even an expired one. The work may have been done without being confirmed yet.
 create or replace function has_forward_hold(e effect) returns boolean language sql immutable as $$

@@ -12,6 +12,8 @@
 -- A resource lock lasts across transactions. A latch is a PostgreSQL advisory lock that lasts for one. To grant a lock,
 -- a transaction locks its saga's row, latches the paths, looks for a blocker and then calls `grant_locks`, in that
 -- order. Only a repair skips the latch and the search. journal.sql has the other rules for a write.
+--
+-- tests/rescind/ledger/rules/locks.txt states the rules.
 
 -- Resource paths, which locks and conflict detection share ------------------------------------------------------------
 

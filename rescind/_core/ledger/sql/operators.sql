@@ -3,6 +3,8 @@
 -- `entered` and `this` are the saga's row before and after a change, and `was` and `become` the effect's. journal.sql
 -- has the rules for locks, epochs and `store` that every writing function follows. ledger/_operator_calls.py describes
 -- the calls and their results.
+--
+-- tests/rescind/ledger/rules/operators.txt states the rules.
 
 -- The last journal entry before number `below` that changed a column of the effect.
 create or replace function find_change(e effect, changed_column text, below bigint default null) returns journal
@@ -266,7 +268,7 @@ begin
     if word is not null and is_decision_recorded(saga_id, effect_key, word) then
         return jsonb_build_object('answer', 'resolved', 'state', stored.state);
     elsif verdict = 'reopen' and was.key is not null then
-        -- The claim of `rescind undo` is the only caller without a decision ID.
+        -- The claim of `rescind undo` has no decision ID, and neither has a repair that restores that claim.
         perform store_reopened(entered, stored, was,
             detail || jsonb_build_object('is_for_undo', nullif(word is null and is_disputed(stored), false)));
         return jsonb_build_object('answer', 'resolved', 'state', was.state);

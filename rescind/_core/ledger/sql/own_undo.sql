@@ -13,6 +13,8 @@
 --
 -- The range bounds below rely on the order '/' < '0' < '@' < '~', and on no saga's key starting with '~'. So 'order/R0'
 -- follows the root's own steps, and 'order/R~~' follows those of all siblings.
+--
+-- tests/rescind/ledger/rules/own_undo.txt states the rules.
 
 -- Whether the saga has a key, or belongs to a retry or a cron run. One workflow can have very many of these. This
 -- function and the next define the index effect_sibling, so see indexes.sql before changing them.

@@ -3,6 +3,8 @@
 --
 -- `entered` and `this` are the saga's row before and after a change, and `was` and `become` the effect's. journal.sql
 -- has the rules for locks, epochs and `store` that every writing function follows.
+--
+-- tests/rescind/ledger/rules/pivot.txt states the rules.
 
 -- Record that a pending step has become complete ('applied') or has come to nothing ('absent').
 create or replace function end_pending_step(

@@ -4,6 +4,10 @@
 --
 -- These functions only read. Those of pivot.sql and of the other scripts apply their rules, so they bind every caller.
 -- `this` is the saga's row, and `e` the effect's.
+--
+-- `goes_forward` reaches furthest: `store` raises an error by it, and the status, the sweeper and the operators' decisions
+-- follow it. A changed answer needs no `Patch`, because histories keep the results of activities, but it applies to every
+-- open saga at once. tests/rescind/ledger/rules/pivot.txt, holds.txt and status.txt state the rules.
 
 -- The first call to the pivot that has or may have an effect. A waiver leaves the effect in place.
 create or replace function standing_pivot(this saga) returns effect language plpgsql stable as $$

@@ -5,6 +5,8 @@
 -- calls and their results.
 --
 -- A range from `x || '/'` to `x || '0'` has the IDs that start with `x/`, because '0' is the character after '/'.
+--
+-- tests/rescind/ledger/rules/recovery.txt states the rules.
 
 -- Commit a sealed saga. With `is_in_block` it keeps its locks, until another call without it.
 create or replace function promote(saga_id text, is_in_block boolean) returns jsonb language plpgsql as $$

@@ -2,6 +2,8 @@
 --
 -- A saga's first step waits while a predecessor can still be compensated, because that undo could remove the new saga's
 -- work. names.sql describes saga IDs.
+--
+-- tests/rescind/ledger/rules/restarts.txt states the rules.
 
 -- Stop restarts from waiting for a sealed saga whose workflow Temporal no longer knows.
 create or replace function mark_orphaned(saga_id text) returns jsonb language sql as $$

@@ -1,4 +1,5 @@
 -- What `rescind resume` reads and records. The rules for the steps that it then repeats are in repeats.sql.
+-- tests/rescind/ledger/rules/resume.txt states the rules.
 
 -- What a step from the pivot on means for continuing its saga. The first condition that holds decides. `request` is the
 -- step's row in `gate`, or null. `Progress` in _forward_sagas.py lists the values.

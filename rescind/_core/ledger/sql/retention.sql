@@ -2,6 +2,8 @@
 --
 -- A purge keeps the hashes that conflict detection and `find_undone_effect` compare. Keeping whole sagas instead would
 -- let one stuck saga pin every later saga on its resource.
+--
+-- tests/rescind/ledger/rules/retention.txt states the rules.
 
 create or replace function is_purged(saga_id text) returns boolean language sql stable as $$
     select exists (select from rescind.purged_saga where id = saga_id)

@@ -2,6 +2,8 @@
 --
 -- `entered` and `this` are the saga's row before and after a change, and `was` and `become` the effect's. journal.sql
 -- has the rules for locks, epochs and `store` that every writing function follows.
+--
+-- tests/rescind/ledger/rules/saga.txt states the rules.
 
 -- The digest of the keys of the saga's applied effects, which must equal the workflow's `seal_digest`
 -- (protocol/_keys.py) byte for byte. A committed step that is stuck only because of a duplicate still counts as

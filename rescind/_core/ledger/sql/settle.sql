@@ -4,6 +4,8 @@
 -- `entered` and `this` are the saga's row before and after a change, and `was` and `become` the effect's. journal.sql
 -- has the rules for locks, epochs and `store` that every writing function follows. forward.sql describes the columns
 -- `unproven`, `landing` and `found`.
+--
+-- tests/rescind/ledger/rules/settle.txt states the rules.
 
 -- The row of a step that never began, such as one that was cancelled in the task queue. It has no origin, so a saga with
 -- a pivot notes which run was making its steps. A reset can then tell that the failure is not its own.
@@ -22,7 +24,7 @@ begin
 end $$;
 
 -- Forbid new attempts of a step, and return what its lookup needs. A step without a row gets a tombstone, which rejects
--- a `begin` that arrives late. `Fenced` in _results.py describes the result. With `keeps_open`, a step whose attempts all
+-- a `begin` that arrives late. `Fenced` in _step_row.py describes the result. With `keeps_open`, a step whose attempts all
 -- had no effect stays 'intended', because somebody has completed its activity and may have done its work.
 create or replace function fence(saga_id text, caller_epoch int, effect_key text, place int[], options jsonb)
 returns jsonb language plpgsql as $$

@@ -1,4 +1,5 @@
 -- A saga's status. Every view shows the result of `saga_status`; protocol/_status.py has the values and their wording.
+-- tests/rescind/ledger/rules/status.txt states the rules.
 
 -- Whether an effect was removed after the seal. One that a savepoint or the block undid earlier is no part of the commit,
 -- and neither is one that appeared late. The end of a doubt removes nothing.

@@ -6,6 +6,8 @@
 -- The effect's columns for its undo are `undo_try` (the number of the latest attempt), `undo_landing` (that attempt's
 -- in-flight deadline, or '-infinity' once it has reported) and `restoration` (the grade of a finished undo). The fact
 -- `undo` means that the compensation has returned. forward.sql describes `unproven`, `found` and `dirty`.
+--
+-- tests/rescind/ledger/rules/undo.txt states the rules.
 
 -- The restoration of a step that needed no compensation.
 create or replace function nothing_to_undo() returns jsonb language sql immutable as $$

@@ -4,6 +4,8 @@
 -- `register_waiter` and `take_waiters` lock the saga's row for sharing, so that no change of the saga falls between
 -- reading its view and writing the waiter. `mark_waiters_due` and `take_waiters` skip locked rows, so neither waits for
 -- the other.
+--
+-- tests/rescind/ledger/rules/waiters.txt states the rules.
 
 -- What a waiter would see now, or null if it has nothing to wait for. A step's workflow waits for a decision or a
 -- takeover. A reconciliation has an empty key, and waits for whatever changes its alerts, but not for another retry.

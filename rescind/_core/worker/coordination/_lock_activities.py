@@ -1,4 +1,8 @@
-"""The activities in which a saga waits for its declared locks, and checks `once` against earlier executions."""
+"""The activities in which a saga waits for its declared locks, and checks `once` against earlier executions.
+
+The ledger decides who gets a lock (`ledger/sql/locks.sql`), and `saga/_locks.py` starts these activities. The
+background wait must end within the activity's timeout, which `tests/rescind/worker/test_lock_activities.py` checks.
+"""
 
 import asyncio
 import time

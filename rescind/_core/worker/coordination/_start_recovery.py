@@ -28,9 +28,10 @@ from rescind._core.ledger._forward_sagas import ForwardSagas
 from rescind._core.ledger._recovery import Claimed, Unfinished
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol import _system_workflows
+from rescind._core.protocol._activity_spec import truncate_summary
 from rescind._core.protocol._formatting import escape_markdown
 from rescind._core.protocol._keys import parse_saga_id
-from rescind._core.protocol._payloads import Notice, truncate_summary
+from rescind._core.protocol._payloads import Notice
 from rescind._core.protocol._report import SagaReport
 from rescind._core.protocol._states import SagaState
 from rescind._core.protocol._system_workflows import (

@@ -1,4 +1,8 @@
-"""Wraps a read-only tool's activity. Its calls have no effect, so the ledger does not record them."""
+"""Wraps a read-only tool's activity. Its calls have no effect, so the ledger does not record them.
+
+Its failures report the state `ABSENT`, so that the workflow neither settles nor undoes the step.
+`tests/rescind/worker/test_read_only.py` has the cases.
+"""
 
 from typing import Any
 

@@ -18,9 +18,9 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core._timings import TIMINGS
 from rescind._core.compat._find_step_activity import create_find_step_activity
+from rescind._core.contract._catalogue import Catalogue
 from rescind._core.contract._models import Grade, Restoration
 from rescind._core.contract._redaction import redact_message
-from rescind._core.contract._tool import Catalogue
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._errors import IllegalTransition, LedgerUnavailable
 from rescind._core.ledger._results import EffectAddress, LedgerRefusal, OutstandingEffectRow
@@ -43,7 +43,6 @@ from rescind._core.protocol._payloads import (
     StoreReportInput,
     UndoSpec,
     build_undo_spec,
-    parse_origin,
 )
 from rescind._core.protocol._report import MAX_REPORT_STEPS, Outcome, SagaReport
 from rescind._core.protocol._saga_activities import (
@@ -65,6 +64,7 @@ from rescind._core.protocol._saga_activities import (
     MarkStuckInput,
 )
 from rescind._core.protocol._states import CLEARED_STATES, OUTSTANDING_STATES, RecordState, SagaState
+from rescind._core.protocol._step_facts import parse_origin
 from rescind._core.temporal_reads._completed_steps import fetch_completions, fetch_discarded_completions
 from rescind._core.temporal_reads._saga_history import read_saga_history
 from rescind._core.temporal_reads._workflow_status import (

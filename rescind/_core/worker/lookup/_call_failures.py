@@ -18,7 +18,8 @@ and does not apply at or past a pivot. Otherwise that adoption alerts too. The u
 was 401, 403 or 404, because a search can list a payment that was declined with a 422.
 
 The ledger keeps this summary instead of every error, because retries may be unlimited. `_forward_failures.py` calls
-`add` and stores the result. `_forward.py` and `_settle.py` only read it.
+`add` and stores the result. `_forward.py` and `_settle.py` read it. For a remote step, `_remote_steps.py` stores the
+result of `summarize_remote_call` instead.
 
 These errors cannot be a lost response: a 403, a refused connection, the application's own exception, and a 401 or 403
 that follows an empty lookup.

@@ -46,12 +46,12 @@ from rescind._core.protocol._evidence import Finding
 from rescind._core.protocol._payloads import (
     RESULT_VERSION_KEY,
     SettleInput,
-    StepOrigin,
     StepRef,
     StepResult,
     get_completion,
 )
 from rescind._core.protocol._states import RecordState
+from rescind._core.protocol._step_facts import StepOrigin
 from rescind._core.temporal_reads._completed_steps import fetch_completions
 from rescind._core.worker.coordination._step_notices import (
     report_overtaken_completion,

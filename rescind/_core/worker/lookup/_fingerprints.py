@@ -20,7 +20,7 @@ from rescind._core.adapters._lookup import (
 from rescind._core.adapters._step_kind import get_step_kind, states_sharing
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._values import hash_text, resource_scope
-from rescind._core.protocol._payloads import StepOrigin
+from rescind._core.protocol._step_facts import StepOrigin
 from rescind._core.worker.runtime._attempt import (
     get_activity_state,
 )

@@ -27,7 +27,8 @@ from pydantic import JsonValue
 from rescind._core.adapters._lookup import AdaptedLookup, Baseline, compute_checksum, parse_baseline
 from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.contract._tool import AnyTool
-from rescind._core.protocol._payloads import StepOrigin, has_lookup
+from rescind._core.protocol._payloads import has_lookup
+from rescind._core.protocol._step_facts import StepOrigin
 
 
 class KeyDoubt(Enum):

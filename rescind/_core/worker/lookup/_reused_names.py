@@ -21,7 +21,7 @@ from typing import Any
 from pydantic import JsonValue
 from pydantic_core import to_jsonable_python
 
-from rescind._core.adapters._detection import find_generated_ids, is_name
+from rescind._core.adapters._generated_ids import find_generated_ids, is_name
 from rescind._core.adapters._lookup import Baseline, parse_baseline
 from rescind._core.adapters._step_kind import get_step_kind, has_state
 from rescind._core.contract._models import Call, Receipt

@@ -51,7 +51,6 @@ from rescind._core.protocol._payloads import (
     FailedAttempt,
     Recheck,
     SettleInput,
-    StepOrigin,
     StepRef,
     StepResult,
     get_changed_flag,
@@ -59,6 +58,7 @@ from rescind._core.protocol._payloads import (
     has_lookup,
 )
 from rescind._core.protocol._states import RecordState
+from rescind._core.protocol._step_facts import StepOrigin
 from rescind._core.worker.coordination._step_notices import report_undone_decline
 from rescind._core.worker.lookup._call_failures import CallFailures
 from rescind._core.worker.lookup._completions import (

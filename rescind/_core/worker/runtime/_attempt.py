@@ -41,13 +41,8 @@ from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._client import Ledger
 from rescind._core.ledger._restore_calls import RestoredStep
 from rescind._core.ledger._results import EffectAddress
-from rescind._core.protocol._payloads import (
-    ForwardInput,
-    StepFacts,
-    StepNeedsApproval,
-    StepOrigin,
-    StepResult,
-)
+from rescind._core.protocol._payloads import ForwardInput, StepNeedsApproval, StepResult
+from rescind._core.protocol._step_facts import StepFacts, StepOrigin
 from rescind._temporal_compat import create_thread_interrupter
 from rescind.evidence import Unproven
 from rescind.evidence._classification import NOTHING, UNKNOWN, StatedEvidence

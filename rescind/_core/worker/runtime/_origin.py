@@ -35,11 +35,8 @@ from rescind._core.adapters._step_kind import get_step_kind, has_no_key_lookup, 
 from rescind._core.contract._default_fields import find_default_fields
 from rescind._core.contract._tool import AnyTool
 from rescind._core.contract._tool_names import format_tool_name
-from rescind._core.protocol._payloads import (
-    StepOrigin,
-    StepRef,
-    build_undo_spec,
-)
+from rescind._core.protocol._payloads import StepRef, build_undo_spec
+from rescind._core.protocol._step_facts import StepOrigin
 from rescind._core.worker.runtime._attempt import auto_heartbeat, get_activity_state, get_client
 from rescind._core.worker.runtime._versions import add_version_note, get_step_priority, get_worker_version
 

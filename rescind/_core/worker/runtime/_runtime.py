@@ -19,9 +19,10 @@ from temporalio import activity
 from rescind._core.adapters._activity_context import override_info, use_forward_activity_id
 from rescind._core.adapters._application_calls import get_async_form, make_blocking
 from rescind._core.adapters._result_checks import ReturnedFailure
+from rescind._core.contract._catalogue import Catalogue
 from rescind._core.contract._models import Absent, Applied, Call, Unknown
 from rescind._core.contract._sensitive import find_sensitive_names
-from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool, Catalogue
+from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool
 from rescind._core.identity._verifier import ProofVerifier
 from rescind._core.ledger._development import is_in_development
 from rescind._core.ledger._errors import LedgerUnavailable
@@ -29,7 +30,8 @@ from rescind._core.ledger._pool import build_connect_options
 from rescind._core.ledger._results import EffectAddress
 from rescind._core.protocol._formatting import summarize_stored_step
 from rescind._core.protocol._keys import get_foreign_namespace_id, make_effect_key
-from rescind._core.protocol._payloads import StepOrigin, StepRef
+from rescind._core.protocol._payloads import StepRef
+from rescind._core.protocol._step_facts import StepOrigin
 from rescind._core.worker.runtime._application_calls import ApplicationCaller
 from rescind._core.worker.runtime._attempt import (
     AttemptContext,

@@ -31,7 +31,8 @@ from rescind._core.contract._serialization import dump_request, parse_stored_mod
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._step_row import StepRow
 from rescind._core.protocol._keys import provider_key, provider_undo_key
-from rescind._core.protocol._payloads import RESULT_VERSION_KEY, ForwardInput, StepOrigin
+from rescind._core.protocol._payloads import RESULT_VERSION_KEY, ForwardInput
+from rescind._core.protocol._step_facts import StepOrigin
 from rescind._core.worker.runtime._attempt import LOST_BEFORE_IMAGE, LOST_BEFORE_IMAGE_MESSAGE, AttemptContext
 from rescind._core.worker.runtime._failures import TooLate, contract_broken_error, truncated_message
 from rescind._core.worker.runtime._origin import explain_missing_context

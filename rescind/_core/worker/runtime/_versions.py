@@ -37,7 +37,8 @@ from temporalio.worker import ActivityInboundInterceptor, ExecuteActivityInput, 
 from rescind._core._timings import TIMINGS
 from rescind._core.ledger._routes import RouteCalls, WorkerRoute
 from rescind._core.protocol._keys import get_companion_queue, get_version_queue
-from rescind._core.protocol._payloads import ForwardInput, StepOrigin
+from rescind._core.protocol._payloads import ForwardInput
+from rescind._core.protocol._step_facts import StepOrigin
 from rescind._core.temporal_reads._presence import has_workers
 from rescind._core.temporal_reads._workflow_status import (
     describe_workflow,

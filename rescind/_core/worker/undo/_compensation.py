@@ -43,11 +43,8 @@ from rescind._core.contract._sentences import UNDO_WAIT_PREFIX
 from rescind._core.ledger._errors import LedgerUnavailable
 from rescind._core.ledger._step_row import UndoGo
 from rescind._core.protocol._evidence import Action, Finding
-from rescind._core.protocol._payloads import (
-    LateLook,
-    ReturnedCompensation,
-    has_lookup,
-)
+from rescind._core.protocol._payloads import LateLook, has_lookup
+from rescind._core.protocol._step_facts import ReturnedCompensation
 from rescind._core.protocol._undo_facts import AttemptFacts, LedgerFacts, LookupFacts, ToolFacts, UndoFacts
 from rescind._core.protocol._undo_rules import (
     can_start_over,

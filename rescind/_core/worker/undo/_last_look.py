@@ -35,9 +35,11 @@ from rescind._core.contract._tool import AnyTool
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._results import EffectAddress
 from rescind._core.ledger._step_row import RecordedStep
+from rescind._core.protocol._activity_spec import truncate_summary
 from rescind._core.protocol._formatting import escape_markdown
-from rescind._core.protocol._payloads import StepFacts, StepRef, truncate_summary
+from rescind._core.protocol._payloads import StepRef
 from rescind._core.protocol._states import RecordState
+from rescind._core.protocol._step_facts import StepFacts
 from rescind._core.protocol._system_workflows import (
     LAST_LOOK_ACTIVITY,
     LAST_LOOK_WORKFLOW,

@@ -19,7 +19,8 @@ from rescind._core.contract._models import Applied, Receipt
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._errors import LedgerUnavailable
 from rescind._core.protocol._evidence import Finding
-from rescind._core.protocol._payloads import LateLook, StepFacts, UndoInput
+from rescind._core.protocol._payloads import LateLook, UndoInput
+from rescind._core.protocol._step_facts import StepFacts
 from rescind._core.protocol._undo_facts import UndoFacts
 from rescind._core.worker.lookup._fingerprints import identify_effect
 from rescind._core.worker.lookup._late_requests import compute_lag

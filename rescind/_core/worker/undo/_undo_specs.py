@@ -5,14 +5,12 @@ from collections.abc import Iterable
 
 from temporalio import activity
 
-from rescind._core.contract._tool import AnyTool, Catalogue
+from rescind._core.contract._catalogue import Catalogue
+from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._operator_calls import OpenEffect
 from rescind._core.ledger._results import OutstandingEffectRow
-from rescind._core.protocol._payloads import (
-    UndoSpec,
-    build_undo_spec,
-    parse_origin,
-)
+from rescind._core.protocol._payloads import UndoSpec, build_undo_spec
+from rescind._core.protocol._step_facts import parse_origin
 from rescind._core.worker.runtime._runtime import WorkerRuntime
 from rescind._core.worker.runtime._versions import UndoQueues
 

@@ -28,11 +28,11 @@ from rescind._core.protocol._payloads import (
     FailedAttempt,
     ForwardInput,
     SettleInput,
-    StepOrigin,
     StepRef,
     UndoInput,
     build_undo_spec,
 )
+from rescind._core.protocol._step_facts import StepOrigin
 from rescind._core.reconciliation._activities import _OperatorActionHandler, _to_unresolved_step
 from rescind._core.reconciliation._payloads import OperatorActionInput, OperatorInput, UnresolvedStep
 from rescind._core.worker.forward._forward import create_forward_activity
