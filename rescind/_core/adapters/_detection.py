@@ -69,9 +69,9 @@ class CompletedCall:
     is_own_undo: bool = False
 
     @cached_property
-    def argument_values(self) -> set[Scalar]:
-        """The numbers and non-empty strings in the arguments."""
-        return set(list_values(self.arguments))
+    def argument_values(self) -> list[Scalar]:
+        """The numbers and non-empty strings in the arguments. A set would keep only one of `42` and `42.0`."""
+        return list_values(self.arguments)
 
 
 class SharedEffect(NamedTuple):
@@ -126,7 +126,7 @@ def list_returned_ids(call: CompletedCall) -> list[Scalar]:
 
 
 def _read_result(call: CompletedCall) -> _ResultReading:
-    arguments = call.argument_values
+    arguments = set(call.argument_values)
     new_values = [(field, value) for field, value in _list_scalars(call.value) if value not in arguments]
     if not new_values:  # the author's `undo_args` need not run
         return _ResultReading(ids=[], undo_receives_new_value=False)

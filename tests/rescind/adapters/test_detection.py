@@ -11,7 +11,7 @@ import rescind
 from rescind import Request, idempotency_key
 from rescind._core.adapters._bytecode import may_call_idempotency_key
 from rescind._core.adapters._detection import CompletedCall, detect_shared_effect, list_returned_ids
-from rescind._core.adapters._generated_ids import is_name
+from rescind._core.adapters._generated_ids import find_generated_ids, is_name
 from rescind._core.adapters._record_names import infer_record_name, infer_record_names
 from rescind._core.contract._models import ALL_FIELDS
 
@@ -100,6 +100,10 @@ RETURNED_IDS = {
 @pytest.mark.parametrize(("call", "ids"), RETURNED_IDS.values(), ids=RETURNED_IDS)
 def test_ids_in_a_result(call: CompletedCall, ids: list[Any]) -> None:
     assert list_returned_ids(call) == ids
+
+
+def test_name_is_recognized_beside_an_equal_float() -> None:
+    assert not find_generated_ids(build_call({"id": "members/42"}, arguments={"amount": 42.0, "user": 42}))
 
 
 def test_error_in_undo_args_does_not_fail_the_call() -> None:
