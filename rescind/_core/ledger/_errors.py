@@ -1,4 +1,8 @@
-"""Ledger exceptions."""
+"""Ledger exceptions.
+
+A class's name becomes the type of an activity's failure, which histories store and `reports/_wait_reader.py` reads.
+Workers decide by a class's base whether to wait and retry.
+"""
 
 from rescind._core.contract._sentences import KEEP_OWNER
 

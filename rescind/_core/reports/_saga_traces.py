@@ -45,7 +45,7 @@ class SagaTrace:
         saga: The saga's ID without the namespace.
         time: When its last activity was scheduled or recorded, in nanoseconds.
         is_sealed: Whether its seal has succeeded.
-        is_final: Whether that seal was a final commit.
+        is_final: Whether that seal was a final commit. It is False if the seal's input cannot be read.
         is_unwinding: Whether the workflow has asked for a rollback, even if the ledger then rejected it.
         report: The report that a rollback stored.
         pivot: The step from which the saga has to go forward, if it is past its pivot.

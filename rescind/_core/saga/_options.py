@@ -12,7 +12,9 @@ from rescind._core.protocol._locks import DEFAULT_LOCK_TIMEOUT
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SagaOptions:
-    """What the author has asked for. A saga whose block this run does not enter has the defaults.
+    """What the author has asked for.
+
+    A saga whose block this run does not enter has the defaults, apart from any inherited `read_only_calls`.
 
     Attributes:
         reference: The business reference for alerts.

@@ -1,4 +1,4 @@
-"""Joins the events of one workflow run into activities. It decodes no payload: `_call_decoder.py` does that.
+"""Joins the events of one workflow run into activities. It uses no converter: `_call_decoder.py` does that.
 
 An event ID is unique only within its run, so readers keep an `ActivityEvents` instead of the ID.
 """
@@ -41,11 +41,11 @@ class ActivityEvents:
         event: The event that scheduled it, or the marker of a local activity.
         scheduled: Its options. For a local activity, only the type, ID and task queue are set.
         context: What a converter needs to decode its payloads.
-        attempts: How many attempts were started.
+        attempts: The number of its last attempt. It is 1 before any has started, and for a local activity.
         ending: `completed`, `failed`, `timed_out` or `canceled`, or None if it has not ended.
         closed_at: When it ended.
         result_payloads: Its encoded result.
-        failure: Its failure, if any. A cancellation has none.
+        failure: Its failure, if any. A regular activity's cancellation has none.
     """
 
     run: RunEvents

@@ -10,7 +10,7 @@ from typing import Any, get_args
 
 from pydantic_core import to_jsonable_python
 
-from rescind._core.protocol import _payloads as payloads
+from rescind._core.protocol._activity_spec import ActivitySpec
 from tests.compat.released.compare import find_breaks, list_releases, load_snapshot
 
 RELEASED = load_snapshot(f"{list_releases('stored_names.json')[-1]}/stored_names.json")
@@ -47,7 +47,7 @@ def check_payload(annotation: Any, *path: str) -> None:
     assert not changes, changes
 
 
-def check_activity(spec: payloads.ActivitySpec, input_type: type, *, is_abandoned: bool = False) -> None:
+def check_activity(spec: ActivitySpec, input_type: type, *, is_abandoned: bool = False) -> None:
     """Check an internal activity's name and payloads, its unlimited retries, and what a cancellation does."""
     check_payload(input_type, "activities", spec.name, "input 1")
     check_payload(spec.result_type, "activities", spec.name, "result")

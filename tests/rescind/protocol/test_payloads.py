@@ -10,8 +10,15 @@ from rescind import Call, Request, Result, Retries, Sensitive, Tool
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.protocol import _payloads as payloads
-from rescind._core.protocol._activity_spec import ActivitySpec
+from rescind._core.protocol._activity_spec import (
+    ActivitySpec,
+    InternalName,
+    choose_heartbeat_timeout,
+    is_internal_activity,
+    truncate_summary,
+)
 from rescind._core.protocol._payloads import ForwardInput, StepRef, UndoOrder, UndoSpec
+from rescind._core.protocol._step_facts import StepFacts, StepOrigin, parse_origin
 from tests.rescind.protocol.released import check_activity, check_payload
 from tests.rescind.toy_world import MAKE_THING
 from tests.rescind.worker.isolation.club import club_reward
@@ -55,15 +62,15 @@ def test_reason_comes_first_in_the_request_that_an_approval_hashes() -> None:
 
 
 def test_call_is_internal_by_its_prefix_or_its_mark() -> None:
-    names = ["rescind.seal", payloads.InternalName("pay"), "pay", "rescind_offer"]
-    assert [*map(payloads.is_internal_activity, names)] == [True, True, False, False]
+    names = ["rescind.seal", InternalName("pay"), "pay", "rescind_offer"]
+    assert [*map(is_internal_activity, names)] == [True, True, False, False]
 
 
 def test_summary_of_200_characters_is_kept_whole() -> None:
-    assert payloads.truncate_summary("x" * 200) == "x" * 200
-    assert payloads.truncate_summary("x" * 201) == "x" * 199 + "…"
-    assert payloads.truncate_summary("é" * 179) == "é" * 179
-    assert payloads.truncate_summary("é" * 200).startswith("é" * 170)
+    assert truncate_summary("x" * 200) == "x" * 200
+    assert truncate_summary("x" * 201) == "x" * 199 + "…"
+    assert truncate_summary("é" * 179) == "é" * 179
+    assert truncate_summary("é" * 200).startswith("é" * 170)
 
 
 @pytest.mark.parametrize("sent", [{"key": "k", "request": {}}, {"call": {}}], ids=["call", "receipt"])
@@ -140,15 +147,15 @@ ORIGIN = {
 
 def test_origin_stores_its_newer_facts_only_if_they_are_known() -> None:
     facts = {"guessed_lookup": "sum", "has_key": False, "keyless_lookup": "sum", "is_detected": False}
-    assert payloads.parse_origin(ORIGIN | facts).model_dump(include=set(facts)) == facts
-    assert payloads.parse_origin(ORIGIN).model_dump(include={*facts, "system"}) == {"system": None}
-    assert payloads.parse_origin(ORIGIN).model_dump(include={"risk"}) == {"risk": "high"}
-    assert payloads.parse_origin(None) is None
+    assert parse_origin(ORIGIN | facts).model_dump(include=set(facts)) == facts
+    assert parse_origin(ORIGIN).model_dump(include={*facts, "system"}) == {"system": None}
+    assert parse_origin(ORIGIN).model_dump(include={"risk"}) == {"risk": "high"}
+    assert parse_origin(None) is None
 
 
 def test_only_an_attempt_of_more_than_ten_seconds_has_a_heartbeat_timeout() -> None:
-    assert payloads.choose_heartbeat_timeout(timedelta(seconds=10)) is None
-    assert payloads.choose_heartbeat_timeout(timedelta(seconds=11)) == TIMINGS.heartbeat_timeout
+    assert choose_heartbeat_timeout(timedelta(seconds=10)) is None
+    assert choose_heartbeat_timeout(timedelta(seconds=11)) == TIMINGS.heartbeat_timeout
 
 
 def test_internal_activity_is_short_and_resumes_soon_after_an_outage_by_default() -> None:
@@ -165,6 +172,6 @@ def test_payloads_are_as_released() -> None:
     check_payload(ForwardInput, "activities", "snapshot_booking.step", "input 1")
     check_payload(payloads.SettleInput, "activities", payloads.GENERIC_SETTLE_ACTIVITY, "input 1")
     check_payload(payloads.FailedAttempt, "other payloads", "failure details")
-    check_payload(payloads.StepOrigin, "other payloads", "origin of a step")
-    check_payload(payloads.StepFacts, "other payloads", "facts of a step")
+    check_payload(StepOrigin, "other payloads", "origin of a step")
+    check_payload(StepFacts, "other payloads", "facts of a step")
     assert payloads.MODEL_REQUEST_HEADER == "rescind-model-request"

@@ -1,5 +1,5 @@
--- Workers may only run the functions listed at the end, and readers may only select from views. This script runs last,
--- because replacing a function resets its settings.
+-- Workers may only run the functions listed at the end, and readers may only select from views. This script runs after
+-- those that define functions, because replacing a function resets its settings.
 
 -- Let workers call every overload of the named functions.
 create or replace function grant_to_workers(variadic names text[]) returns void language plpgsql as $$

@@ -25,6 +25,7 @@ def add_current_names() -> None:
         _add_module(f"rescind._core.worker.{package}", **modules)
         sys.modules.update({f"rescind._core.worker.{package}.{name}": each for name, each in modules.items()})
     sys.modules["rescind._core.ledger._restore_calls"] = import_module("rescind._core.failover._ledger_calls")
+    sys.modules["rescind._core.protocol._step_facts"] = import_module("rescind._core.protocol._payloads")
     action = import_module("rescind._core.reconciliation._payloads").Action
     import_module("rescind._core.protocol._operator_input").Action = action
     _add_module("rescind._core.ledger._requests", BeginRequest=dict, FinishRequest=dict)
