@@ -1,6 +1,7 @@
 """What an activity receives when a running plan or an agent supplies its arguments."""
 
 import asyncio
+import json
 import uuid
 from collections import defaultdict
 from dataclasses import dataclass
@@ -14,6 +15,7 @@ from temporalio.worker import UnsandboxedWorkflowRunner
 from rescind import Saga, undoable
 from rescind._core.saga._patches import Patch
 from rescind.agents import AgentCalls, AgentOutcome, undoable_tool
+from rescind.agents._tool_calls import ParsedArguments
 from rescind.plans import ExecutePlan, ExecutePlanInput, Plan, check
 from tests.rescind.conftest import NewWorker
 from tests.support.app import define_client
@@ -35,6 +37,13 @@ async def quote_fare(owner: str, *rest: Any) -> dict[str, Any]:
 @activity.defn
 async def collect_fare(owner: str, amount: int) -> dict[str, Any]:
     BOOKS[owner].append(amount)
+    return {}
+
+
+@activity.defn
+async def tip_driver(owner: str, gift: int) -> dict[str, Any]:
+    """Take cents under a name that does not suggest money."""
+    BOOKS[owner].append(gift)
     return {}
 
 
@@ -68,7 +77,7 @@ async def drop_note(fare: Fare) -> None:
 TOOLS = [
     *(
         undoable(each, undo=void_fare, idempotent=True, undo_idempotent=True, creates=True)
-        for each in (quote_fare, collect_fare, pay_fare)
+        for each in (quote_fare, collect_fare, tip_driver, pay_fare)
     ),
     undoable_tool(note_fare, undo=drop_note, failed_if=lambda _: False, undo_idempotent=True, creates=True),
 ]
@@ -173,3 +182,31 @@ async def test_plan_with_an_ignored_field_is_refused_by_the_worker_and_warned_of
         with pytest.raises(WorkflowFailureError) as raised:
             await client.execute_workflow(ExecutePlan.run, order, id=owner, task_queue=task_queue)
     assert (raised.value.cause.type, BOOKS[owner]) == ("PlanRefused", [])
+
+
+@workflow.defn(sandboxed=False)
+class TipWithDecimals:
+    """Passes on a model's JSON as text, or as an adapter does once its framework has parsed it."""
+
+    @workflow.run
+    async def run(self, owner: str, is_parsed: bool) -> None:
+        async with Saga() as saga:
+            calls = AgentCalls(saga, TOOLS)
+            for gift in ("42.00", "42.5", "2.0", "7"):
+                text = f'{{"owner": "{owner}", "gift": {gift}}}'
+                arguments = ParsedArguments(json.loads(text), text) if is_parsed else text
+                await calls.call_or_error_text("activity-tip_driver", arguments)
+            AgentOutcome(success=True, summary="").require_success()
+            await saga.commit(final=True)
+
+
+@pytest.mark.parametrize("is_parsed", [False, True])
+async def test_decimal_for_an_integer_is_judged_as_the_model_wrote_it(
+    client: Client, new_worker: NewWorker, task_queue: str, is_parsed: bool
+) -> None:
+    owner = str(uuid.uuid4())
+    async with new_worker(workflows=[TipWithDecimals], max_cached_workflows=0):
+        await client.execute_workflow(
+            TipWithDecimals.run, args=[owner, is_parsed], id=owner, task_queue=task_queue
+        )
+    assert BOOKS[owner] == [2, 7]

@@ -25,8 +25,6 @@ from tests.support.application import LEDGER_LOGIN
 from tests.support.commands import invoke, long_deadlines, point_at  # noqa: F401  (a fixture)
 from tests.support.databases import create_database
 
-pytestmark = pytest.mark.ci
-
 ORDERS = {}
 ASK, VOTE = "rescind.ask_for_approval", "rescind.take_approval"
 
@@ -167,6 +165,7 @@ def any_order(order, request):
     return order
 
 
+@pytest.mark.ci
 async def test_saga_without_a_key_is_rejected_while_another_waits_at_the_same_step(any_order):
     await any_order.start(mail_bill, keys=["a", None])
     await any_order.wait(2)
@@ -176,6 +175,7 @@ async def test_saga_without_a_key_is_rejected_while_another_waits_at_the_same_st
     assert await any_order.finish() == ("SagaUndone", [])
 
 
+@pytest.mark.ci
 async def test_votes_lapse_and_only_a_digest_or_a_prompt_approves_the_new_request(any_order):
     order = any_order
     await order.start(wire_sum)
@@ -199,6 +199,7 @@ async def test_votes_lapse_and_only_a_digest_or_a_prompt_approves_the_new_reques
     assert (await order.finish(), (await order.ledger.verify()).differences) == ((None, ["wire new"]), [])
 
 
+@pytest.mark.ci
 async def test_approvals_and_an_early_refusal_replay_after_a_deploy(any_order):
     order, released = any_order, asyncio.Event()
     order.after[ASK] = released.wait
@@ -231,6 +232,7 @@ async def test_deploy_between_an_approval_and_its_call_asks_again(any_order, ste
     assert await order.finish() == (None, [step.__name__.replace("_bill", " new")])
 
 
+@pytest.mark.ci
 async def test_repair_keeps_the_votes_for_a_reverted_request_and_no_lapsed_one(order, stack_environment):
     await order.start(wire_sum)
     await order.wait()
@@ -246,7 +248,9 @@ async def test_repair_keeps_the_votes_for_a_reverted_request_and_no_lapsed_one(o
             assert (restored.shown, [vote.who for vote in restored.given]) == (request.shown, ["cleo"])
 
 
-@pytest.mark.release
+@pytest.mark.parametrize(
+    "any_order", ["digest recorded", pytest.param("older history", marks=pytest.mark.release)], indirect=True
+)
 @pytest.mark.parametrize("is_bulk", [False, True])
 async def test_resume_shows_and_uses_a_corrected_argument(any_order, is_bulk):
     order = any_order
@@ -262,6 +266,7 @@ async def test_resume_shows_and_uses_a_corrected_argument(any_order, is_bulk):
     assert await order.finish() == (None, ["mail old", "file new"])
 
 
+@pytest.mark.ci
 async def test_bulk_resume_shows_a_changed_request_before_it_asks(order):
     await order.start(mail_bill, file_bill, pivot=mail_bill, approved=[mail_bill, file_bill])
     await order.wait()
@@ -273,6 +278,7 @@ async def test_bulk_resume_shows_a_changed_request_before_it_asks(order):
         assert (result.code, order.books) == (code, books), result
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("previewed", ["old", "other"])
 async def test_request_that_changes_after_the_bulk_preview_is_not_sent_unseen(order, previewed):
     await order.start(mail_bill, file_bill, pivot=mail_bill, approved=[mail_bill, file_bill])
@@ -287,6 +293,7 @@ async def test_request_that_changes_after_the_bulk_preview_is_not_sent_unseen(or
     assert await order.finish() == (None, ["mail old", "file new"])
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("stop", ["reject", "terminate"])
 async def test_script_resumes_no_stopped_workflow_with_a_changed_request(order, stop):
     await order.start(mail_bill, file_bill, pivot=mail_bill, approved=[mail_bill, file_bill])
@@ -300,6 +307,7 @@ async def test_script_resumes_no_stopped_workflow_with_a_changed_request(order, 
     assert await order.finish() == (None, ["mail old", "file new"])
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("stop", ["reject", "terminate"])
 async def test_script_resumes_a_stopped_workflow_whose_request_is_unchanged(order, stop):
     await order.start(mail_bill, file_bill, pivot=mail_bill, approved=[mail_bill, file_bill])
