@@ -1,4 +1,4 @@
-"""A worker for 0.2.0 and later that logs each call with its release: `python depot.py QUEUE`."""
+"""A worker that logs each call with its release: `python depot.py QUEUE`."""
 
 import asyncio
 import os
@@ -78,17 +78,39 @@ PACK = Tool(
 )
 SHIP = Tool(name="depot.ship", description="Ship a parcel, irreversibly.", forward=ship, risk=Risk.CRITICAL)
 
+TIMEOUT = timedelta(seconds=30)
+QUICK_TIMEOUT = timedelta(seconds=15)
+
+
+@workflow.defn
+class Charge:
+    """A child saga."""
+
+    @workflow.run
+    async def run(self, name: str) -> None:
+        async with Saga() as saga:
+            await workflow.execute_activity(charge, name, start_to_close_timeout=TIMEOUT)
+            await saga.commit()
+
 
 @workflow.defn
 class Deliver:
-    """Runs two steps, then a third that needs an approver, or two if the workflow ID contains `critical`."""
+    """Runs two steps, then a third that needs an approver, or two if the workflow ID contains `critical`.
+
+    The charge is a quick step or a child saga if the workflow ID contains `quick` or `child`.
+    """
 
     @workflow.run
     async def run(self, options: dict[str, Any]) -> None:
         name = workflow.info().workflow_id
         async with Saga(**options) as saga:
             await saga.step(PACK, Parcel(name=name))
-            await workflow.execute_activity(charge, name, start_to_close_timeout=timedelta(seconds=30))
+            if "quick" in name:
+                await workflow.execute_local_activity(charge, name, start_to_close_timeout=QUICK_TIMEOUT)
+            elif "child" in name:
+                await saga.child(Charge.run, name)
+            else:
+                await workflow.execute_activity(charge, name, start_to_close_timeout=TIMEOUT)
             await saga.step(SHIP if "critical" in name else PACK, Parcel(name=name), ask=True)
             if name.startswith("fail"):
                 raise ApplicationError("the delivery failed", non_retryable=True)
@@ -96,17 +118,24 @@ class Deliver:
 
 
 async def run_worker(queue: str) -> None:
+    has_quick_steps = "QUICK_STEPS" in os.environ
     plugin = RescindPlugin(
         [PACK, SHIP],
         ledger=os.environ["RESCIND_LEDGER_DSN"],
         sweeping=Sweeping(every=timedelta(days=365)),  # tests trigger each sweep
+        quick_steps=has_quick_steps,
     )
     client = await Client.connect(
         os.environ["TEMPORAL_ADDRESS"], namespace=os.environ["TEMPORAL_NAMESPACE"], plugins=[plugin]
     )
     # Without a cache, each workflow task can go to either release and replays what the other did.
+    # Quick steps need one.
     async with Worker(
-        client, task_queue=queue, workflows=[Deliver], activities=[charge, refund], max_cached_workflows=0
+        client,
+        task_queue=queue,
+        workflows=[Deliver, Charge],
+        activities=[charge, refund],
+        max_cached_workflows=100 if has_quick_steps else 0,
     ):
         print(Path(sys.modules["rescind"].__file__ or "").parent, flush=True)  # noqa: T201  (signals readiness)
         await asyncio.Event().wait()
