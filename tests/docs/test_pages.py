@@ -40,7 +40,8 @@ async def main():
             await desk.execute_update(FrontDesk.book, args=[f"b-{room}", [room]])
         await desk.terminate()
     for hotel in ("grand", "plaza"):
-        print([room for (room,) in open_hotel(hotel).execute("select room from taken order by room")])
+        with open_hotel(hotel) as db:
+            print([room for (room,) in db.execute("select room from taken order by room")])
     return 0
 
 run(main())

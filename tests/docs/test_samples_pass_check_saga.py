@@ -188,7 +188,8 @@ def check(rescind_check_saga, rescind_test_ledger):
     return run
 
 def taken(hotel):
-    return [room for (room,) in open_hotel(hotel).execute("select room from taken")]
+    with open_hotel(hotel) as db:
+        return [room for (room,) in db.execute("select room from taken")]
 
 def read_rooms(rooms):
     if isinstance(rooms, int):

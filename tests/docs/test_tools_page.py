@@ -68,7 +68,8 @@ async def test_room_tool_is_graded_exact(tmp_path: Path, monkeypatch: pytest.Mon
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
     rooms = importlib.import_module("rooms")
-    rooms.open_hotel("grand").close()
+    with rooms.open_hotel("grand"):  # creates the table
+        pass
     report = await check_tool(rooms.RESERVE_ROOM, rooms.ReserveRoom(hotel="grand", room=7), Hotel())
     assert report.require().grade is CertifiedGrade.EXACT
 

@@ -30,7 +30,8 @@ async def main() -> int:
                 BookWithFallback.run, rooms, id=f"family-{rooms[0]}", task_queue="families"
             )
     for hotel in ("grand", "plaza"):
-        print(hotel, [room for (room,) in open_hotel(hotel).execute("select room from taken")])
+        with open_hotel(hotel) as db:
+            print(hotel, [room for (room,) in db.execute("select room from taken")])
     return 0
 
 
