@@ -22,12 +22,11 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from rescind._core._timings import TIMINGS
 from rescind._core.contract._errors import get_cause_message
-from rescind._core.contract._sentences import APPROVAL_REASON_FIELD
 from rescind._core.ledger._forward_sagas import ForwardSagas
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._results import OpenGate
 from rescind._core.protocol._formatting import format_command, format_step_summary
-from rescind._core.protocol._keys import compute_request_checksum, parse_saga_id
+from rescind._core.protocol._keys import compute_request_checksum, parse_saga_id, remove_approval_reason
 from rescind._core.protocol._payloads import ForwardInput
 from rescind._core.protocol._report import SagaReport, StepReport
 from rescind._core.protocol._system_workflows import choose_operations_queue
@@ -298,7 +297,7 @@ async def _list_failed_requests(ledger: Ledger, saga: str) -> dict[str, OpenGate
 def _format_arguments(request: OpenGate) -> str:
     """Show a changed request whole, because a summary may omit the field that has changed."""
     details = get_approval_details(request)
-    arguments = {name: value for name, value in details["request"].items() if name != APPROVAL_REASON_FIELD}
+    arguments = remove_approval_reason(details["request"])
     if has_request_changed(request):
         return f"arguments that have changed: {to_json(arguments).decode()}"
     return f"the same arguments: {format_step_summary(details['tool'], arguments)}"

@@ -139,13 +139,18 @@ def provider_undo_key(key: str) -> str:
     return provider_key(f"{key}/undo")
 
 
+def remove_approval_reason(request: dict[str, JsonValue]) -> dict[str, JsonValue]:
+    """Return a step's own arguments, given its request as approvers see it."""
+    return {name: value for name, value in request.items() if name != APPROVAL_REASON_FIELD}
+
+
 def compute_request_checksum(request: JsonValue) -> str:
     """Hash a request, whatever the order of its fields, to see whether a replay computes the one in a history.
 
     The request of a step that waits for an operator also has the reason for that wait, which does not count.
     """
     if isinstance(request, dict):
-        request = {name: value for name, value in request.items() if name != APPROVAL_REASON_FIELD}
+        request = remove_approval_reason(request)
     return hashlib.sha256(json.dumps(request, sort_keys=True).encode()).hexdigest()
 
 
