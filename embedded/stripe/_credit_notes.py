@@ -53,13 +53,14 @@ def get_latest_charge(payment_intent: str) -> Any:
 
 
 def validate_refund_amount(charge: Any, amount: int) -> None:
-    """Raise if `amount` exceeds the unrefunded amount of the charge."""
+    """Raise if the charge is already refunded, or `amount` exceeds its unrefunded amount."""
     remaining = charge.amount - charge.amount_refunded
+    if not remaining:
+        raise build_request_error(f"Charge {charge.id} has already been refunded.", "charge_already_refunded")
     if amount > remaining:
         raise build_request_error(
             f"Refund amount ({amount}) is greater than unrefunded amount on charge ({remaining})",
-            "charge_already_refunded" if not remaining else None,
-            "amount",
+            param="amount",
         )
 
 

@@ -8,14 +8,12 @@ from contextlib import ExitStack
 import uvicorn
 from localstripe.resources import Charge, PaymentIntent
 
-from embedded.stripe import _credit_notes
 from embedded.stripe.front import application
 from rescind.testing import own_database
 from tests.support.polling import wait_until
 
 list_all_payments = PaymentIntent._api_list_all
 initialize_charge = Charge._initialize_charge
-validate_refund_amount = _credit_notes.validate_refund_amount
 
 
 def list_payments(url, customer, **paging):
@@ -30,14 +28,8 @@ def keep_debit_pending(charge, *callbacks, **named_callbacks):
         initialize_charge(charge, *callbacks, **named_callbacks)
 
 
-def validate_refund(charge, amount):
-    """Answer a second full refund, whose amount is zero, with Stripe's `charge_already_refunded`."""
-    validate_refund_amount(charge, amount or 1)
-
-
 def pytest_configure(config):
     Charge._initialize_charge = keep_debit_pending
-    _credit_notes.validate_refund_amount = validate_refund
     PaymentIntent._api_list_all = staticmethod(list_payments)
     cleanup = ExitStack()
     config.add_cleanup(cleanup.close)

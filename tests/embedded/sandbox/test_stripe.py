@@ -102,6 +102,15 @@ async def test_invoice_paid_out_of_band_cannot_be_refunded(ask: ProviderClients)
         )
 
 
+async def test_second_full_refund_says_that_the_charge_is_already_refunded(ask: ProviderClients) -> None:
+    customer = str((await create_paid_invoice(ask)).customer)
+    (charge,) = (await ask.stripe.v1.charges.list_async({"customer": customer})).data
+    await ask.stripe.v1.refunds.create_async({"charge": charge.id})
+    with pytest.raises(stripe.InvalidRequestError) as error:
+        await ask.stripe.v1.refunds.create_async({"charge": charge.id})
+    assert error.value.code == "charge_already_refunded"
+
+
 async def test_pending_items_are_invoiced_only_on_request(ask: ProviderClients) -> None:
     """They stay off an invoice unless they are asked for, as at Stripe."""
     customer = (await ask.stripe.v1.customers.create_async({"name": "Ada"})).id
