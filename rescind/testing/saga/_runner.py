@@ -37,7 +37,7 @@ from rescind.testing.saga._saga_states import (
     recover_sagas,
 )
 from rescind.testing.saga._snapshot_diff import FlatSnapshot, diff_snapshots, flatten_snapshot
-from rescind.testing.saga._workflow_result import WorkflowOutcome, wait_for_outcome
+from rescind.testing.saga._workflow_result import WorkflowOutcome, explain_hung_run, wait_for_outcome
 
 AnyWorkflowHandle: TypeAlias = WorkflowHandle[Any, Any]
 OperatorCallback: TypeAlias = Callable[[AnyWorkflowHandle], Awaitable[object]]
@@ -302,6 +302,8 @@ class FaultRunner:
             end, operator_error = await wait(handle)
         finally:
             watcher.cancel()
+        if end.status is WorkflowExecutionStatus.RUNNING:
+            end = await explain_hung_run(self._client, handle)
         run.closed.set()
         with suppress(TimeoutError):  # wait for calls that were in flight when the workflow ended
             async with application.patience.limit():

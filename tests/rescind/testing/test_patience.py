@@ -10,7 +10,7 @@ from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError, ApplicationError
 
 from rescind import Saga, undoable
-from rescind.testing import Fault, RunVerdict, SagaNotWhole
+from rescind.testing import Fault, RunVerdict, SagaNotTried, SagaNotWhole
 
 pytestmark = pytest.mark.release
 
@@ -75,6 +75,11 @@ async def test_hang_ends_without_a_verdict_and_does_not_pass(check_saga, mode):
     assert str(check).startswith("TIME ")
     with pytest.raises(SagaNotWhole, match=r"^Bakery has no verdict"):
         check.require()
+
+
+async def test_baseline_whose_workflow_task_keeps_failing_names_that_error(check_saga):
+    with pytest.raises(SagaNotTried, match="Expected value to be str, was <class 'list'>"):
+        await check_bakery(check_saga, ["slow"], Fault.FAILS)
 
 
 @activity.defn
