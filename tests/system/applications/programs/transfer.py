@@ -93,7 +93,7 @@ PROGRAM = Program(
     activities=[withdraw, refund, deposit],
     by_hand=SendMoneyByHand,
     with_rescind=SendMoney,
-    declarations={"first": declare, "manual": partial(declare, undoes_remainder=True)},
+    declarations={"first": declare, "manual": partial(declare, undo_idempotent=True)},
     stories={"paid": Story(("ben",), completes=True), "no account": Story(("eve",), completes=False)},
     declines=lambda entry: entry["account"] == "eve",
     is_right=all_or_nothing(withdrawals="refunds", deposits=None),
