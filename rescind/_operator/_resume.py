@@ -26,8 +26,8 @@ from rescind._core.ledger._forward_sagas import ForwardSagas
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._results import OpenGate
 from rescind._core.protocol._formatting import format_command, format_step_summary
-from rescind._core.protocol._keys import compute_request_checksum, parse_saga_id, remove_approval_reason
-from rescind._core.protocol._payloads import ForwardInput
+from rescind._core.protocol._keys import compute_request_checksum, parse_saga_id
+from rescind._core.protocol._payloads import ForwardInput, remove_approval_reason
 from rescind._core.protocol._report import SagaReport, StepReport
 from rescind._core.protocol._system_workflows import choose_operations_queue
 from rescind._core.resume._workflow import ResumeSagaInput, ResumeSagaWorkflow

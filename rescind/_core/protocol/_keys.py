@@ -9,8 +9,6 @@ from dataclasses import dataclass
 from pydantic import JsonValue
 from pydantic_core import to_json
 
-from rescind._core.contract._sentences import APPROVAL_REASON_FIELD
-
 _PROVIDER_KEY_FORMAT = "rsc-{digest}"
 
 MAX_ID_BYTES = 255
@@ -139,18 +137,8 @@ def provider_undo_key(key: str) -> str:
     return provider_key(f"{key}/undo")
 
 
-def remove_approval_reason(request: dict[str, JsonValue]) -> dict[str, JsonValue]:
-    """Return a step's own arguments, given its request as approvers see it."""
-    return {name: value for name, value in request.items() if name != APPROVAL_REASON_FIELD}
-
-
 def compute_request_checksum(request: JsonValue) -> str:
-    """Hash a request, whatever the order of its fields, to see whether a replay computes the one in a history.
-
-    The request of a step that waits for an operator also has the reason for that wait, which does not count.
-    """
-    if isinstance(request, dict):
-        request = remove_approval_reason(request)
+    """Hash a request, whatever the order of its fields, to see whether a replay computes the one in a history."""
     return hashlib.sha256(json.dumps(request, sort_keys=True).encode()).hexdigest()
 
 

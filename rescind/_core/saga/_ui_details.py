@@ -25,6 +25,7 @@ from rescind._core.protocol._formatting import (
     table_row,
 )
 from rescind._core.protocol._keys import parse_saga_id
+from rescind._core.protocol._payloads import add_approval_reason
 from rescind._core.protocol._pivot_advice import format_past_pivot
 from rescind._core.protocol._report import (
     PendingApproval,
@@ -158,7 +159,8 @@ def render_ended_sagas(reports: Sequence[SagaReport], total: int) -> str:
 
 
 def _render_approval_request(record: Record, pending: PendingApproval, step: str) -> list[str]:
-    request = mask_fields(record.request, record.reversal.sensitive if record.reversal else ())
+    shown = add_approval_reason(record.request, record.approval_reason)
+    request = mask_fields(shown, record.reversal.sensitive if record.reversal else ())
     fields = request.items() if isinstance(request, dict) else [("request", request)]
     values = [
         (name, value if isinstance(value, str) else to_json(value).decode())

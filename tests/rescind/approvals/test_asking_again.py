@@ -16,8 +16,10 @@ from rescind._core.protocol._keys import approval_digest
 from rescind._core.protocol._payloads import StepResult
 from rescind._core.protocol._states import RecordState
 from rescind._core.saga import _pivot
+from rescind._core.saga._model_writes import ModelWrites
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._throttle import _MAX_WORKFLOW_TASK_BYTES
+from rescind._core.saga._ui_details import render_step_table
 from rescind._core.worker.runtime._failures import permanent_error
 from tests.rescind import toy_world as toy
 from tests.rescind.approvals.workflow_run import HOUR, NOW, open_saga, status
@@ -196,6 +198,16 @@ async def test_workers_reason_is_approved_with_the_request_and_the_step_runs_aga
     call = await run.end("mail#1", APPLIED)
     assert (call.request, call.approval, call.asked, call.has_changed) == (REQUEST, reason, True, False)
     assert step.result().name == "new"
+
+
+async def test_step_that_waits_with_a_reason_still_equals_a_call_with_its_arguments(run):
+    """Otherwise a model could repeat the step. Only the approvers see the reason."""
+    _, context = await start_step(run, is_pre_approved=True)
+    await run.end("mail#1", needs_approval("it is a large invoice"))
+    await run.end("mail#1/ask", status())
+    records = context.steps.records
+    assert ModelWrites(has_unchecked=False).find_equal_step(records, toy.TELL_WORLD, REQUEST) == "mail#1"
+    assert "it is a large invoice" in "".join(render_step_table("running", records, context.steps.count()))
 
 
 @pytest.mark.parametrize(

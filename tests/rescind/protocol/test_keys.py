@@ -2,7 +2,6 @@
 
 import pytest
 
-from rescind._core.contract._sentences import APPROVAL_REASON_FIELD
 from rescind._core.protocol import _keys as keys
 
 CHARGE = "order/run/charge#1"
@@ -20,12 +19,11 @@ def test_approval_covers_the_tool_the_request_and_the_step() -> None:
     assert digest == "5dfa7920c50eb6b5a6ebf0d0bfc1e5a016a5c2fcd57f4c3ea386094159a95612"
 
 
-def test_request_checksum_ignores_only_the_order_of_fields_and_the_approval_reason() -> None:
+def test_request_checksum_ignores_only_the_order_of_fields() -> None:
     """The hashed text is `{"cents": 5, "to": "ann"}`."""
     checksum = "35b06d1c89f3eb9ce83e80c3a8fa025aa0c981a4f0a32d999c55ca4939271e12"
     request = {"to": "ann", "cents": 5}
     assert keys.compute_request_checksum(request) == checksum
-    assert keys.compute_request_checksum({APPROVAL_REASON_FIELD: "it was declined", **request}) == checksum
     assert keys.compute_request_checksum(request | {"cents": 500}) != checksum
     assert keys.compute_request_checksum(request | {"reason": "a gift"}) != checksum
 
