@@ -11,9 +11,10 @@ from psycopg.conninfo import conninfo_to_dict
 from sqlalchemy import URL
 
 from rescind.testing import own_database
-from tests.docs.pages import ROOT, run_pytest, run_python, text, write_files, write_project
+from tests.docs.pages import ROOT, replace_text, run_pytest, run_python, text, write_files, write_project
 from tests.docs.test_quick_start_page import is_shown, read_transcript
-from tests.support.forked import kill_on_exit, start
+from tests.rescind.adapters.remote.typescript_worker import install_workers
+from tests.support.forked import kill_on_exit, read_until, start
 from tests.support.polling import wait_until
 
 
@@ -32,6 +33,22 @@ def test_program_prints_shown_output(page: str, project: Path, stack_environment
     for name in ("tools", page):
         write_files(f"docs/{name}.md", project)
     assert_transcript(f"docs/{page}.md", project, stack_environment)
+
+
+@pytest.mark.release
+def test_typescript_worker_refunds_the_checkout(project: Path, stack_environment: dict[str, str]) -> None:
+    write_files("docs/other-services.md", project)
+    replace_text(
+        project / "checkout.py", 'plain_client, task_queue="payments"', 'plain_client, task_queue="unused"'
+    )
+    replace_text(project / "checkout.py", "checkout-17", "checkout-typescript")
+    with start(["node", install_workers() / "worker.ts"], stack_environment) as worker, kill_on_exit(worker):
+        run_python(project, stack_environment, "checkout.py")
+        lines = read_until(worker, "refunded").splitlines()
+    assert [line for line in lines if line.startswith(("charged", "refunded"))] == [
+        "charged 17",
+        "refunded payment-17",
+    ]
 
 
 @pytest.mark.release

@@ -1,37 +1,29 @@
-// A payments worker that knows nothing of Rescind. Each payment is a file named by its activity ID.
-import { appendFileSync, existsSync, rmSync, writeFileSync } from "node:fs";
-import { join } from "node:path";
-import { ApplicationFailure, Context } from "@temporalio/activity";
+// The payments worker of checkout.py, in TypeScript. It knows nothing of Rescind. Start it with `npm ci && node worker.ts`.
+import { Context } from "@temporalio/activity";
 import { NativeConnection, Worker } from "@temporalio/worker";
 
-type Payment = { folder: string; fault: string };
+const charges = new Map<string, string>(); // stands for the provider's records
 
-function record(payment: Payment, action: string): string {
-  appendFileSync(join(payment.folder, "log"), `${action}\n`);
-  return join(payment.folder, `${Context.current().info.activityId}.paid`);
+// The call, its lookup and its compensation all receive the step's idempotency key as their activity ID.
+function readKey(): string {
+  return Context.current().info.activityId;
 }
 
 const activities = {
-  async Pay(payment: Payment): Promise<string> {
-    if (payment.fault === "decline") throw ApplicationFailure.nonRetryable("no funds", "Declined");
-    writeFileSync(record(payment, "pay"), "");
-    if (payment.fault === "lose") await new Promise(() => {});
-    return "receipt";
+  async Charge(order: string): Promise<string> {
+    console.log("charged", order);
+    return charges.getOrInsert(readKey(), `payment-${order}`);
   },
-  async Repay(payment: Payment): Promise<void> {
-    rmSync(record(payment, "repay"), { force: true });
+  async FindCharge(_order: string): Promise<string | null> {
+    return charges.get(readKey()) ?? null;
   },
-  async FindPayment(payment: Payment): Promise<string | null> {
-    return existsSync(record(payment, "find")) ? "receipt" : null;
+  async Refund(_order: string): Promise<void> {
+    console.log("refunded", charges.get(readKey()));
+    charges.delete(readKey());
   },
 };
 
-async function main(address: string, namespace: string): Promise<void> {
-  const connection = await NativeConnection.connect({ address });
-  const worker = await Worker.create({ connection, namespace, taskQueue: "typescript", activities });
-  process.stdin.on("end", () => process.kill(process.pid, "SIGKILL")).resume(); // ends with the test process
-  console.log("ready");
-  await worker.run();
-}
-
-void main(process.argv[2], process.argv[3]);
+const connection = await NativeConnection.connect({ address: process.env.TEMPORAL_ADDRESS });
+const namespace = process.env.TEMPORAL_NAMESPACE;
+const worker = await Worker.create({ connection, namespace, taskQueue: "payments", activities });
+await worker.run();

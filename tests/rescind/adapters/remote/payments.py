@@ -1,4 +1,4 @@
-"""The payments service of the manual's `worker.ts`, as Python activities and as Nexus operations."""
+"""The payments service of `faulty_worker.ts`, as Python activities and as Nexus operations."""
 
 import asyncio
 from dataclasses import dataclass
