@@ -23,6 +23,8 @@ class CommandHandler(StreamRequestHandler):
 
 def locate_in_release(name: str) -> str:
     """Return a deadline's path in the release that this process runs. The alerts moved in 0.10.0."""
+    if not find_spec("rescind._operator._pollers"):
+        name = name.replace("_operator._pollers", "_operator._connection")
     if not (Path(rescind.__file__).parent / "_core/temporal_reads/_namespace.py").exists():
         name = name.replace("_core.temporal_reads._namespace._RPC", "_operator._connection.RPC")
     if find_spec("rescind._core.alerts"):

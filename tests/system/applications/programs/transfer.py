@@ -9,10 +9,14 @@ from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError
 
 from rescind import Risk, Saga, undoable
+from tests.compat.keywords import new_keywords
 from tests.system.applications.program import Declined, Program, Story, all_or_nothing, find, post
 
 RETRIES = RetryPolicy(maximum_attempts=3, non_retryable_error_types=["Declined"])
 OPTIONS = {"start_to_close_timeout": timedelta(seconds=10), "retry_policy": RETRIES}
+REPEATABLE_REFUND = new_keywords(undo_idempotent=True) or {
+    "undoes_remainder": True
+}  # as each release's page says
 
 
 @activity.defn
@@ -93,7 +97,7 @@ PROGRAM = Program(
     activities=[withdraw, refund, deposit],
     by_hand=SendMoneyByHand,
     with_rescind=SendMoney,
-    declarations={"first": declare, "manual": partial(declare, undo_idempotent=True)},
+    declarations={"first": declare, "manual": partial(declare, **REPEATABLE_REFUND)},
     stories={"paid": Story(("ben",), completes=True), "no account": Story(("eve",), completes=False)},
     declines=lambda entry: entry["account"] == "eve",
     is_right=all_or_nothing(withdrawals="refunds", deposits=None),
