@@ -53,14 +53,16 @@ class AuctionSession(FileSession):
 
     async def leave_open_work(self, prefix: str = "") -> None:
         """Leave sagas that are pending, failed or stopped past their pivot, and two that lack a second vote."""
-        handles = {
-            name: await self._start(prefix + name, lot, **faults) for name, (lot, faults) in _OPEN.items()
-        }
+        handles = {}
+        for name, (lot, faults) in _OPEN.items():
+            handles[name] = await self._start(prefix + name, lot, **faults)
+            # 0.7.0 records a worker's first call as if its lookup had no key, so later releases do not trust "not
+            # found" for it. That call must not be the one that is voided.
+            if name in ("pivot-paid", "pivot-voided"):
+                await _wait_for_reconciliation(handles[name])
         await (await wait_for_pause(handles["terminated"])).terminate(reason="by mistake")
         for name in ("approved", "rejected"):
             await _give_first_vote(handles[name])
-        for name in ("pivot-paid", "pivot-voided"):
-            await _wait_for_reconciliation(handles[name])
         await self._wait_for_alerts(*(prefix + name for name in ("pending", "waiting", "held", "unfinished")))
         await handles["unfinished"].execute_update(
             "reject", {"step": "pay_consignor#1", "who": "anna", "note": "later"}
