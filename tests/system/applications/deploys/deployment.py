@@ -108,8 +108,9 @@ class Deployment(AsyncExitStack):
 
     async def replay(self, version: Version) -> set[str]:
         """Run `rescind replay`, and return the workflow IDs that it prints."""
-        command = ("-m", "rescind", "replay", "worker.py", *version.packages)
-        async with self._create_process(version, "replay.log", *command) as program:
+        is_current = version.rescind == ROOT
+        command = ["rescind", "replay", "worker.py"] if is_current else [f"{__package__}.replay_on_release"]
+        async with self._create_process(version, "replay.log", "-m", *command, *version.packages) as program:
             code = await program.ended(3 * WAIT_SECONDS)
         named = set(re.findall(r"^(\S+) does not replay", program.log, re.M))
         assert code == (3 if named else 0), program.log
