@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 import psycopg
 from psycopg import sql
 
-LAST_RELEASE = "277635fe"
+LAST_RELEASE = "da3ee448"
 CHECKOUT = Path(__file__).resolve().parents[1]
 
 

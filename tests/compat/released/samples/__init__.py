@@ -15,6 +15,8 @@ the current code.
 | `cinema_*` | The same for `cinema.py`, and the memo, sweep result and agent's notes that 0.9.0 added |
 | `garage_*` | The same for `garage.py`, with the step facts, last looks and replans that 0.10.0 added |
 | `bakery_*` | The same for `bakery.py`, with the completions by hand and the step facts that 0.11.0 added |
+| `laundry_*` | The same for `laundry.py`, with the old values, background last looks and notices that 0.12.0 added |
+| `console_key.json` | The key file of a console without a login, and its token. No real console has used it |
 | `fake_services.zip` | The package `embedded`, with which `test_data_folders.py` creates a data folder of `make up` |
 | `example_ledger.sql.gz`, `former-ports.json` | The examples' ledger with its before-images, and the stack's ports |
 | `*_views.json.gz` | What the release itself read from each ledger |
@@ -25,7 +27,7 @@ the current code.
 
 Release 0.3.0 has no workshop, views, example ledger or MCP histories. The pantry begins with 0.5.0, the ferry with
 0.6.0, the auction with 0.7.0, the alerts with 0.8.0, the cinema and the fake services with 0.9.0, the garage with
-0.10.0, and the bakery with 0.11.0.
+0.10.0, the bakery with 0.11.0, and the laundry and the console's key with 0.12.0.
 """
 
 import base64
