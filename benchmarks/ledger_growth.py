@@ -61,7 +61,7 @@ begin
 end $$;
 create or replace function commit_saga(name text) returns void language sql as $$
     select seal(id(name), 0, standing_keys_digest(id(name)));
-    select promote(id(name));
+    select promote(id(name), false);
 $$;
 create or replace function copy_saga(name text, first int, last int) returns void language sql
 set session_replication_role = replica as $$

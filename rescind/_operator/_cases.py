@@ -6,7 +6,7 @@ import re
 import shlex
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Literal, TypeAlias
 
@@ -63,8 +63,7 @@ class OpenCase:
     """Something that needs an operator. `step` is empty for a stall, and `tool` if none is at fault.
 
     `deadline` is when its wait or hold expires, and `started` is when its saga began. A step that `is_being_retried`
-    keeps the kind that it had before. One that `is_untried` is stuck without any attempt to undo it. `settle_activity`
-    is recorded for a step in doubt.
+    keeps the kind that it had before. `settle_activity` is recorded for a step in doubt.
     """
 
     saga: str
@@ -75,7 +74,6 @@ class OpenCase:
     deadline: datetime | None
     started: datetime
     is_being_retried: bool = False
-    is_untried: bool = False
     settle_activity: str | None = None
 
     @property
@@ -123,11 +121,7 @@ class CaseGroup:
 
 async def list_cases(ledger: Ledger) -> list[OpenCase]:
     """Return the open cases of all namespaces, oldest first."""
-    cases = await SagaSearch(ledger).list_cases(list[OpenCase])
-    # The ledger does not return this kind itself, because the commands of 0.11.0 reject one that they do not know.
-    return [
-        replace(case, kind="no_undo") if case.kind == "stuck" and case.is_untried else case for case in cases
-    ]
+    return await SagaSearch(ledger).list_cases(list[OpenCase])
 
 
 def group_cases(cases: Iterable[OpenCase]) -> list[CaseGroup]:

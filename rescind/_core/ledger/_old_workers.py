@@ -11,10 +11,10 @@ such sessions in `pg_stat_activity`. A session counts if its role may call the l
 A worker that has connected again since that version was installed looks like a newer one, and is not noticed.
 """
 
-OLDEST_SERVED_VERSION = 13
+OLDEST_SERVED_VERSION = 14
 """The ledger version of the previous release. `serves` in calls.sql tells the same to workers."""
 
-PREVIOUS_RELEASE = "0.11.0"
+PREVIOUS_RELEASE = "0.12.0"
 
 # A fragment of the installation, which goes through `str.format`. The wait lets the sessions of stopped workers end.
 # Assumes: the owner's role and search path, and the setting `rescind.installer`.

@@ -67,7 +67,7 @@ def test_search_for_an_undone_id_skips_earlier_sagas(probe: Probe) -> None:
         [(paths,)] = probe.connection.execute("select resources from effect where saga = id(%s)", [old])
         begin_in_sql(probe, new, f"md5('{undone}1')", {"resources": paths})
         probe.connection.execute("analyze effect, resource_use")
-        search = f"find_undone_effect(id('{new}'), key('{new}', 1), 'id:{undone}1')"
+        search = f"find_undone_effect(id('{new}'), key('{new}', 1), 'id:{undone}1', false)"
         rows.append(probe.count(search).rows)
         assert list(probe.connection.execute(f"select {search} ->> 'saga'".encode())) == [
             (f"ns/{undone}/run",)

@@ -178,7 +178,7 @@ def test_upgrade_keeps_the_functions_that_the_previous_releases_workers_call(dsn
     restore_release(dsn, PREVIOUS_RELEASE)
     before = list_functions()
     install(dsn)
-    migration = next(text for name, text in load_sql_scripts().items() if "old_workers" in name)
+    migration = load_sql_scripts()[max(installer._MIGRATIONS)]
     dropped = re.sub(r"rescind\.|\s", "", migration).replace("float8", "doubleprecision")
     dropped = dropped.replace("timestamptz", "timestampwithtimezone")
     assert before

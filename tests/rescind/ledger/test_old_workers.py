@@ -35,7 +35,7 @@ def assert_refused(installer_dsn, session):
 
 
 def test_refusal_changes_nothing_and_ends_when_the_worker_stops(dsn, session):
-    restore_release(dsn, "0.10.0")
+    restore_release(dsn, "0.11.0")
     before = describe_schema(dsn)
     session.execute(LEDGER_CALL)
 
@@ -51,7 +51,7 @@ def test_refusal_changes_nothing_and_ends_when_the_worker_stops(dsn, session):
 
 @pytest.mark.ci
 def test_printed_script_refuses_too(dsn, session):
-    restore_release(dsn, "0.10.0")
+    restore_release(dsn, "0.11.0")
     session.execute(LEDGER_CALL)
     with pytest.raises(psycopg.Error, match=f"{session.info.backend_pid} of worker"):
         run_sql(dsn, build_install_sql())
@@ -73,14 +73,14 @@ def test_refusal_builds_no_index_on_a_large_ledger(dsn, session):
 
 @pytest.mark.ci
 def test_worker_whose_calls_end_in_a_commit_is_noticed_by_its_route(dsn, session):
-    restore_release(dsn, "0.10.0")
+    restore_release(dsn, "0.11.0")
     with session.transaction():
         session.execute(RENEW_ROUTE)
     assert_refused(dsn, session)
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize(("release", "statement"), [("0.2.0", LEDGER_CALL), ("0.10.0", RENEW_ROUTE)])
+@pytest.mark.parametrize(("release", "statement"), [("0.2.0", LEDGER_CALL), ("0.11.0", RENEW_ROUTE)])
 def test_installer_that_cannot_see_statements_notices_a_worker(dsn, owner_dsn, session, release, statement):
     restore_release(dsn, release)
     session.execute(statement)
@@ -91,7 +91,7 @@ def test_installer_that_cannot_see_statements_notices_a_worker(dsn, owner_dsn, s
 @pytest.mark.parametrize("installer", ["dsn", "owner_dsn"])
 @pytest.mark.parametrize("statement", ["select 'an order'", "COMMIT"])
 def test_application_that_shares_the_workers_role_does_not_count(dsn, session, request, installer, statement):
-    restore_release(dsn, "0.10.0")
+    restore_release(dsn, "0.11.0")
     session.execute(statement)
     assert install(request.getfixturevalue(installer)) == VERSION
 
@@ -120,7 +120,7 @@ def test_current_ledger_is_installed_again_under_any_session(dsn, session):
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize(("release", "advice"), [("0.10.0", "stop the"), (PREVIOUS_RELEASE, "can continue")])
+@pytest.mark.parametrize(("release", "advice"), [("0.11.0", "stop the"), (PREVIOUS_RELEASE, "can continue")])
 async def test_new_worker_says_whether_the_running_ones_can_continue(dsn, release, advice):
     restore_release(dsn, release)
     with pytest.raises(LedgerNotInstalled, match=advice):

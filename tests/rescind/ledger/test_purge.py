@@ -46,7 +46,7 @@ async def test_only_finished_sagas_are_purged(ledger: Ledger, admin: Ledger) -> 
     await partial.claim("account")
     assert await waiting.claim() == ("locked", partial.id)
     await admin._execute_with_retry(
-        "select rescind.ask($1, 0, rescind.undo_approval_key($1), 'run', 'digest', 1, 600, '{}')",
+        "select rescind.ask($1, 0, rescind.undo_approval_key($1), 'run', 'digest', 1, 600, '{}', '{}')",
         requested.id,
     )
     namespace, progress = namespace_of(done), []
@@ -97,7 +97,7 @@ async def test_purge_does_not_wait_for_a_writer(ledger: Ledger, admin: Ledger, a
     [saga] = create_contenders(ledger, 1)
     await commit(saga)
     with psycopg.connect(admin_dsn) as connection:
-        connection.execute("select rescind.promote(%s)", [saga.id])
+        connection.execute("select rescind.promote(%s, false)", [saga.id])
         assert (await purge(admin, saga.id)).kept == {"in use": 1}
 
 

@@ -85,7 +85,7 @@ def test_reader_role_can_read_views_but_not_tables_or_functions(server: Server, 
             connection.execute(f"select * from rescind.{view}".encode())
         for refused in (
             "select * from rescind.saga",
-            "select rescind.promote('a')",
+            "select rescind.promote('a', false)",
             "delete from rescind.effects",
         ):
             with pytest.raises(psycopg.errors.InsufficientPrivilege):

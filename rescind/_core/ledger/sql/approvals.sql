@@ -138,14 +138,6 @@ begin
     return store_approval('ask', entered, this, null, become);
 end $$;
 
--- Versions 3 to 5 send no labels and no tool.
-create or replace function ask(
-    saga_id text, caller_epoch int, effect_key text, asking_run text, asked_digest text, needed int,
-    seconds float8, for_people jsonb
-) returns jsonb language sql as $$
-    select ask(saga_id, caller_epoch, effect_key, asking_run, asked_digest, needed, seconds, for_people, '{}')
-$$;
-
 -- Return the status of an approval request, marking it expired if its deadline has passed.
 create or replace function look_at_gate(saga_id text, caller_epoch int, effect_key text) returns jsonb
 language plpgsql as $$

@@ -3,7 +3,7 @@
 -- The ledger serves the workers of this release and the previous one, so no function that they call may be dropped or
 -- change its signature. `OLDEST_SERVED_VERSION` in _old_workers.py repeats `first`.
 create or replace function serves() returns jsonb language sql stable as $$
-    select jsonb_build_object('first', 13, 'last', max(v.version)) from rescind.installed as v
+    select jsonb_build_object('first', 14, 'last', max(v.version)) from rescind.installed as v
 $$;
 
 -- Apply settings for this transaction only, because a pooler may give the session to another client afterwards.

@@ -35,7 +35,7 @@ create or replace function list_cases() returns jsonb language sql stable as $$
             least(g.until, (current_hold(e) ->> 'until')::timestamptz) as deadline,
             retried.key is not null as is_being_retried,
             case when (e).state = 'stuck' and (e).undo_try = 0 then (find_change(e, 'state')).event = 'give_up'
-                 else false end as is_untried,
+                 else false end as is_untried,  -- stuck without any attempt to undo it
             case when (e).state = 'in_doubt' then origin_of(e) #>> '{undo,settle}' end as settle_activity
         from listed left join retried_undo as retried on retried.key = (e).key left join lateral (
             select * from gate where key = (e).key offset 0) as g on g.state = 'waiting' and g.until > now()
@@ -54,9 +54,10 @@ create or replace function list_cases() returns jsonb language sql stable as $$
           and is_current_stall(stall))
     select jsonb_build_object('cases', array(
         select jsonb_build_object(
-            'saga', saga, 'step', step, 'tool', coalesce(tool, ''), 'kind', kind, 'since', coalesce(since, started),
-            'deadline', deadline, 'started', started, 'is_being_retried', is_being_retried,
-            'is_untried', is_untried is true, 'settle_activity', settle_activity)
+            'saga', saga, 'step', step, 'tool', coalesce(tool, ''),
+            'kind', case when kind = 'stuck' and is_untried then 'no_undo' else kind end,
+            'since', coalesce(since, started), 'deadline', deadline, 'started', started,
+            'is_being_retried', is_being_retried, 'settle_activity', settle_activity)
         from cases, lateral (select started from saga where id = cases.saga offset 0) as s order by since, saga, step))
 $$;
 

@@ -290,12 +290,6 @@ begin
     return jsonb_build_object('saga', undoing_saga);
 end $$;
 
--- Workers of version 13 call this overload.
-create or replace function find_undone_effect(saga_id text, effect_key text, wanted text) returns jsonb
-language sql stable as $$
-    select find_undone_effect(saga_id, effect_key, wanted, false)
-$$;
-
 -- The latest effects of other sagas in the namespace that have the same tool and request.
 create or replace function equal_calls(e effect) returns setof effect language sql stable as $$
     select *

@@ -30,10 +30,6 @@ begin
     return jsonb_build_object('state', this.state);
 end $$;
 
-create or replace function promote(saga_id text) returns jsonb language sql as $$
-    select promote(saga_id, false)
-$$;
-
 -- Like `enter` in any epoch, but raise an error instead of creating the saga.
 create or replace function known_saga(saga_id text) returns saga language plpgsql as $$
 begin

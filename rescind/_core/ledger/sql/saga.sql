@@ -170,11 +170,10 @@ begin
     return jsonb_build_object('state', this.state);
 end $$;
 
--- A step's record (`RecordedStep`), or null if it has no row. Only workers of 0.11.0 read the last two members.
+-- A step's record (`RecordedStep`), or null if it has no row.
 create or replace function fetch_step(saga_id text, effect_key text) returns jsonb language plpgsql stable as $$
 begin
     return (
-        select describe_step(effect) || jsonb_build_object('tries', attempt - coalesce(unmade, 0),
-            'call_failures', facts -> 'call_failures', 'is_completed', (facts ? 'is_completed') is true)
+        select describe_step(effect) || jsonb_build_object('tries', attempt - coalesce(unmade, 0))
         from effect where key = effect_key and saga = saga_id);
 end $$;

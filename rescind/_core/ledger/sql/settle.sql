@@ -54,10 +54,7 @@ begin
         'goes_on', entered.state = 'open' and (become.state = 'intended' or goes_forward(entered)),
         'clock', extract(epoch from clock_timestamp()),
         'wait', case when become.unproven = '{}' then 0 else seconds_until(become.landing) end,
-        'quiet', case when isfinite(become.landing) then extract(epoch from clock_timestamp() - become.landing) end,
-        -- Only workers of 0.11.0 read these.
-        'call_failures', become.facts -> 'call_failures', 'is_completed', (become.facts ? 'is_completed') is true,
-        'ran_to_end', (become.facts ? 'ran_to_end') is true);
+        'quiet', case when isfinite(become.landing) then extract(epoch from clock_timestamp() - become.landing) end);
 end $$;
 
 -- Record a lookup's verdict on a fenced step, and answer `settled` with the step's state. An outcome that was recorded

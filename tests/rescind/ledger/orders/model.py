@@ -125,7 +125,7 @@ def _list_saga_events(repeat: str, epoch: int) -> list[Event]:
         _call("begin after a reset", _begin, "begin", begin % f"{owner} || ' reset'", 0),
         _call("seal with the step", partial(_seal, 1), "seal", f"'{seal_digest([KEY])}'", 0),
         _call("seal without the step", partial(_seal, 0), "seal", f"'{seal_digest([])}'", 0),
-        _call("promote", _promote, "promote", ""),
+        _call("promote", _promote, "promote", "false"),
         _call("unwind", _ignore, "open_unwind", "10, '{}', '{}'", 0),
         _call(
             "undo to a savepoint",
