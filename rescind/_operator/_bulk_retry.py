@@ -190,9 +190,7 @@ class BulkRetry(BulkRun[RetryTarget]):
         current = await self._read_again(target)
         if current.skipped_for:
             return BulkResult(target, "unresolved", f"Skipped, because {current.skipped_for}.")
-        decision = {"step": target.step, **self._author}
-        if current.effect.has_unknown_undo:  # only then, because workers of 0.11.0 reject this field
-            decision["is_bulk"] = True
+        decision = {"step": target.step, "is_bulk": True, **self._author}
         try:
             async with run_upstream_worker(view.id, lock=True):
                 message = (await send_resolution(self._server, view, Action.RETRY, decision)).words

@@ -344,7 +344,7 @@ async def _read_reported_steps(ledger: Ledger, saga: str) -> list[StepReport]:
 async def _compare_requests(client: Client, workflow_id: str, saga: str) -> dict[str, str]:
     """Return the new checksum of each request that a replay computes differently from how it was scheduled."""
     handle = client.get_workflow_handle(workflow_id)
-    with suppress(Exception):  # a worker of 0.11.0 lacks the query, and a codec may raise anything
+    with suppress(Exception):  # no worker may answer the query, and a codec may raise anything
         new: dict[str, str] = await handle.query(
             REQUEST_CHECKSUMS_QUERY, saga, rpc_timeout=TIMINGS.caller_query_timeout
         )

@@ -32,12 +32,8 @@ OPERATIONS_QUEUE_V5 = "rescind-operations-v5"
 
 OPERATIONS_QUEUES = (OPERATIONS_QUEUE, OPERATIONS_QUEUE_V5)
 
-SYSTEM_WORKFLOW_VERSION = 5
-"""The highest `min_version` of a saga that this release's system workflows can process.
-
-`choose_operations_queue` also uses this as the lowest version for `OPERATIONS_QUEUE_V5`. Before you raise it, give that
-function its own 5, or sagas of version 5 would change their queue.
-"""
+_V5_MIN_VERSION = 5
+"""The lowest `min_version` of a saga whose system workflows run on `OPERATIONS_QUEUE_V5`."""
 
 RECONCILE_WORKFLOW = "rescind.Reconcile"
 REFRESH_SIGNAL = "look_again"
@@ -54,7 +50,7 @@ LAST_LOOK_ACTIVITY = "rescind.take_last_look"
 
 def choose_operations_queue(min_version: int) -> str:
     """Return the task queue for the system workflows of a saga with this minimum ledger version."""
-    return OPERATIONS_QUEUE_V5 if min_version >= SYSTEM_WORKFLOW_VERSION else OPERATIONS_QUEUE
+    return OPERATIONS_QUEUE_V5 if min_version >= _V5_MIN_VERSION else OPERATIONS_QUEUE
 
 
 def make_system_workflow_id(kind: str, saga: str, longest: int = MAX_ID_BYTES) -> str:
@@ -232,7 +228,7 @@ class UndoSagaInput(FrozenModel):
         proof: The requester's proof of identity. Workers with an operator policy need it unless the undo is automatic.
         request_id: Set by the undo workflow to its first run ID.
         has_parent: Set by the undo workflow if another workflow started it, rather than a client.
-        workflow_version: Set by the undo workflow, because the claim activity of the previous release checks it.
+        workflow_version: Unused. Stored histories have it.
     """
 
     saga: str

@@ -47,7 +47,6 @@ from rescind._core.protocol._saga_activities import MARK_STUCK_ACTIVITY, StateAt
 from rescind._core.protocol._states import OUTSTANDING_STATES, RecordState
 from rescind._core.protocol._step_facts import parse_origin
 from rescind._core.protocol._system_workflows import (
-    SYSTEM_WORKFLOW_VERSION,
     UNDO_SAGA_WORKFLOW,
     UndoSagaInput,
 )
@@ -246,13 +245,12 @@ class UndoSagaWorkflow:
 
 
 async def _claim_saga(params: UndoSagaInput, queues: StepQueues) -> ClaimSagaResult:
-    claim = params.model_copy(update={"workflow_version": SYSTEM_WORKFLOW_VERSION})
     summary = f"take over {params.saga}"
     try:
         return await queues.run_with_fallback(
             params.task_queue,
             lambda queue, wait: start_internal_activity(
-                CLAIM_SAGA_ACTIVITY, claim, "take-over", summary, queue=queue, schedule_to_start_timeout=wait
+                CLAIM_SAGA_ACTIVITY, params, "take-over", summary, queue=queue, schedule_to_start_timeout=wait
             ),
         )
     except ActivityError as error:

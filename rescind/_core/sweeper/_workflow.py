@@ -104,8 +104,7 @@ class SweepInput(FrozenModel):
         looks: The sweep count that Temporal recorded.
         asking: The state of the shared incident, from the previous sweep. See `_incidents.py`.
         incidents: The state of each kind's incident, or None if the previous sweep has not passed it on.
-        can_alert_by_kind: Ignored here. The workflow sets it, because the activity of the last release otherwise puts
-            every finding into the shared incident.
+        can_alert_by_kind: Unused. Stored histories have it.
         quiet: The previous sweep, if it was idle and should be deleted.
         are_settings_unreadable: Whether another codec encoded the settings, so that `sweeping` is a placeholder.
         is_count_unreadable: Whether another codec encoded the previous sweep's result.
@@ -197,7 +196,6 @@ class SweepWorkflow:
             # None would make the activity recall the incidents from Temporal, which a first sweep does not need. An
             # undecodable result also gives `{}`, so the incidents that were open in it are forgotten.
             incidents=last.incidents if decoded else {},
-            can_alert_by_kind=True,
             quiet=last.quiet,
             are_settings_unreadable=sweeping is None,
             is_count_unreadable=decoded is None and workflow.has_last_completion_result(),

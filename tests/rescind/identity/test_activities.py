@@ -42,9 +42,7 @@ async def describe(stage: Stage, saga: StagedSaga, action: str) -> Decision:
             lambda proof: KeepSagaInput(saga=saga.name, proof=proof, **fields),
         )
     if action == "undo":
-        undo = UndoSagaInput(
-            saga=saga.name, who="the boss", why="agreed", task_queue=UNSERVED_QUEUE, workflow_version=5
-        )
+        undo = UndoSagaInput(saga=saga.name, who="the boss", why="agreed", task_queue=UNSERVED_QUEUE)
         return (
             CLAIM_SAGA_ACTIVITY,
             Statement.for_undo(saga.id, undo),

@@ -21,7 +21,7 @@ WHOLE, SECOND = {"committed": True}, {"steps": ("step#2",)}
 
 
 def build_input(saga: StagedSaga, **fields: Any) -> UndoSagaInput:
-    defaults = {"who": "anna", "why": "regretted", "task_queue": UNSERVED_QUEUE, "workflow_version": 5}
+    defaults = {"who": "anna", "why": "regretted", "task_queue": UNSERVED_QUEUE}
     return UndoSagaInput(saga=saga.name, **defaults | fields)
 
 
