@@ -1,4 +1,4 @@
-"""Starts the example's three workflows. Each function connects, starts a workflow and awaits its result.
+"""Starts the example's three workflows. `run_workflow` connects, starts a workflow and awaits its result.
 
     python starter.py trip --file workflows/paid_trip.json
     python starter.py start BookTrip --file workflows/paid_trip.json    # any workflow of worker.py
@@ -7,6 +7,8 @@
 A saga is started like any other Temporal workflow, so your own code needs only `Client.connect`, `start_workflow` and
 `handle.result()`. The helpers from `command_line/` add the flags, the error messages and the display of progress.
 """
+
+from collections.abc import Awaitable, Callable
 
 from command_line.connection import connect_to_server
 from command_line.starter_app import add_workflow_command, create_app
@@ -27,14 +29,16 @@ lazy from workflows.models import CustomerOrder, Environment, Trip
 lazy from workflows.provision_environment import ProvisionEnvironment
 
 
-async def book_trip(trip: Trip, options: WorkflowOptions) -> ExitCode:
-    """Book a trip: flight, hotels and confirmation email."""
+async def run_workflow[SelfT, InputT](
+    workflow: Callable[[SelfT, InputT], Awaitable[object]], argument: InputT, options: WorkflowOptions
+) -> ExitCode:
+    """Connect to Temporal, start the workflow and await its result."""
     server = await connect_to_server()  # `Client.connect`, to your server or the local one
 
-    async with guard_start(server, options):  # refuses if no worker runs, or this trip is already booked
+    async with guard_start(server, options):  # refuses if no worker runs, or the saga has already committed
         handle = await server.client.start_workflow(
-            BookTrip.run,
-            trip,
+            workflow,
+            argument,
             id=options.workflow_id,
             task_queue=options.task_queue,
             static_summary=options.summary,
@@ -45,40 +49,19 @@ async def book_trip(trip: Trip, options: WorkflowOptions) -> ExitCode:
     return await wait_for_result(server, handle, options)  # `handle.result()`, with each step shown meanwhile
 
 
+async def book_trip(trip: Trip, options: WorkflowOptions) -> ExitCode:
+    """Book a trip: flight, hotels and confirmation email."""
+    return await run_workflow(BookTrip.run, trip, options)
+
+
 async def fulfil_order(order: CustomerOrder, options: WorkflowOptions) -> ExitCode:
     """Fulfil an order: CRM status, invoice and confirmation email."""
-    server = await connect_to_server()
-
-    async with guard_start(server, options):
-        handle = await server.client.start_workflow(
-            FulfilOrder.run,
-            order,
-            id=options.workflow_id,
-            task_queue=options.task_queue,
-            static_summary=options.summary,
-            static_details=options.details,
-            rpc_timeout=options.rpc_timeout,
-        )
-
-    return await wait_for_result(server, handle, options)
+    return await run_workflow(FulfilOrder.run, order, options)
 
 
 async def provision(environment: Environment, options: WorkflowOptions) -> ExitCode:
     """Provision a branch, bucket, schema and deployment, then notify."""
-    server = await connect_to_server()
-
-    async with guard_start(server, options):
-        handle = await server.client.start_workflow(
-            ProvisionEnvironment.run,
-            environment,
-            id=options.workflow_id,
-            task_queue=options.task_queue,
-            static_summary=options.summary,
-            static_details=options.details,
-            rpc_timeout=options.rpc_timeout,
-        )
-
-    return await wait_for_result(server, handle, options)
+    return await run_workflow(ProvisionEnvironment.run, environment, options)
 
 
 app = create_app(lambda: WORKFLOWS)  # its command `start` runs any of these, so a new one needs no code here
@@ -87,5 +70,4 @@ add_workflow_command(app, "order", parse_order_flags, fulfil_order)
 add_workflow_command(app, "trip", parse_trip_flags, book_trip)
 
 if __name__ == "__main__":
-    # Unlike app(), run() avoids a rare Temporal SDK crash at interpreter exit.
     run(app)
