@@ -30,7 +30,7 @@ class Servers[Found: Description]:
 
     Starting a second instance for the directory raises `AlreadyRunningError`. Processes left by a killed instance
     are stopped first, and existing data is reused. If a port is taken, another is chosen and reported in
-    `description.notes`.
+    `description.notes`. With `ui_port=0`, no server asks for its default port.
     """
 
     ports: tuple[str, ...] = PORTS
@@ -205,6 +205,8 @@ class Servers[Found: Description]:
 
     def _choose_ports(self, notes: list[str], reservations: ExitStack) -> dict[str, int]:
         wanted = {"ui": UI_PORT if self.ui_port is None else self.ui_port, **self.wanted}
+        if self.ui_port == 0:
+            wanted.clear()  # a client that falls back to Temporal's default address must not reach these servers
         chosen = ports.choose(self.ports, self.directory / _PORTS_FILE, wanted, reservations)
         if self.ui_port and chosen["ui"] != self.ui_port:
             raise StandInError(

@@ -36,14 +36,15 @@ def dev(
     ui_port: Annotated[
         int | None,
         typer.Option(
-            description="Web UI port; 0 selects free ports for it and the console. [default: 8233 if it is free]"
+            description="Web UI port; 0 selects free ports for it, Temporal and the console. "
+            "[default: 8233 if it is free]"
         ),
     ] = None,
 ) -> None:
     """Run Temporal, its Web UI and a PostgreSQL ledger locally until Ctrl-C. Data is kept between runs.
 
-    If the extra `web` is installed, this command also serves the console, on port
-    8234 if that is free.
+    Temporal listens on port 7233 if that is free. If the extra `web` is installed,
+    this command also serves the console, on port 8234 if that is free.
 
     Uses RESCIND_TEMPORAL_BIN (a program) and RESCIND_POSTGRES_BIN (a directory)
     if set, then installed programs. Missing programs are downloaded from
