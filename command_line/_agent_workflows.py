@@ -51,9 +51,9 @@ async def _notify_on_failure(goal: str) -> AsyncGenerator[None]:
     try:
         yield
     except (SagaUndone, UndoIncomplete) as failure:
-        if workflow.patched("agent-failure-notices"):  # stored patch ID
-            # A goal can have 2,000 characters, and the outcome must fit behind it in the email's subject.
-            reference = f'The agent run "{goal[:80]}{"…" if goal[80:] else ""}"'
-            report = SagaReport.model_validate(failure.details[0])
-            await run_shielded(send_failure_notices(NOTICES, reference, report))
+        workflow.deprecate_patch("agent-failure-notices")  # an open run may have this marker in its history
+        # A goal can have 2,000 characters, and the outcome must fit behind it in the email's subject.
+        reference = f'The agent run "{goal[:80]}{"…" if goal[80:] else ""}"'
+        report = SagaReport.model_validate(failure.details[0])
+        await run_shielded(send_failure_notices(NOTICES, reference, report))
         raise

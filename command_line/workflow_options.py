@@ -208,7 +208,6 @@ def parse_trip_flags(
     again: Again = False,
 ) -> tuple[TripInput, WorkflowOptions]:
     """Return the input and options of `BookTrip`."""
-    from workflows._compat import NEW_TRIP_FIELDS  # noqa: PLC0415  (slow import)
     from workflows.models import Trip  # noqa: PLC0415  (slow import)
 
     if file:
@@ -219,7 +218,6 @@ def parse_trip_flags(
         "flight": _drop_unset({"flight": flight, "day": day, "passenger": traveller}),
         "hotels": [stay | {"hotel": name} for name in hotel or ()],
         "blind_hotels": [stay | {"hotel": name} for name in blind_hotel or ()],
-        **NEW_TRIP_FIELDS,
     }
     if not (hotel or blind_hotel):
         data["hotels"] = [stay]  # so that validation reports --hotel as missing

@@ -15,7 +15,6 @@ with workflow.unsafe.imports_passed_through():
     from activities.operations import NOTICES
     from activities.payments import TRANSFER_MONEY
     from activities.smtp_emails import SEND_EMAIL, SendEmail
-    from workflows._compat import book_with_tools, is_earlier_input
     from workflows.models import Booked, Trip
 
 OPTIONS = workflow.ActivityConfig(
@@ -31,7 +30,6 @@ class BookTrip:
     @workflow.run
     async def run(self, trip: Trip) -> Booked:
         """Each step goes on a stack. Without a commit, the block's `finally` undoes them in reverse, with retries."""
-        trip.require()  # rejects an impossible date or a mistyped IBAN
         async with Saga(
             locks=[("trips", trip.trip)],
             reference=f"Trip {trip.trip}",
@@ -40,12 +38,8 @@ class BookTrip:
             approved=[TRANSFER_MONEY],  # or else it would wait for two approvers
             once=bool(trip.payment),  # a restart under the same workflow ID must not pay again
         ) as saga:
-            if is_earlier_input(trip):  # it keeps the booking steps that it always had
-                flight, rooms = await book_with_tools(saga, trip)
-            else:
-                # undo: cancel_seats
-                flight = await workflow.execute_activity(book_seats, trip.flight, **OPTIONS)
-                rooms = await _book_rooms(trip)  # undo: cancel_stay or cancel_blind_stay
+            flight = await workflow.execute_activity(book_seats, trip.flight, **OPTIONS)  # undo: cancel_seats
+            rooms = await _book_rooms(trip)  # undo: cancel_stay or cancel_blind_stay
             if trip.payment:
                 await saga.step(TRANSFER_MONEY, trip.payment, name="pay")  # has no undo
             email = _build_confirmation_email(trip, flight.booking, rooms)

@@ -2,16 +2,7 @@
 
 from typing import Annotated, Any, Self
 
-from pydantic import (
-    BaseModel,
-    ConfigDict,
-    Field,
-    ModelWrapValidatorHandler,
-    PrivateAttr,
-    ValidationError,
-    ValidationInfo,
-    model_validator,
-)
+from pydantic import BaseModel, ConfigDict, Field, ValidationInfo, model_validator
 from temporalio import workflow
 
 from rescind import WhenNew
@@ -30,41 +21,23 @@ with workflow.unsafe.imports_passed_through():
     from activities.s3_buckets import CREATE_BUCKET, CreateBucket
     from activities.smtp_emails import Address
     from rescind.tools.money import Amount, Currency, with_currency
-    from workflows._compat import TripBase, should_reject_invalid_input
 
 
 class ValidatedInput(BaseModel):
     """A workflow input that gets the command line's checks even if it comes from another client, such as the Web UI.
 
-    A check that is marked `WhenNew` must not break the replay of a run that started without it. So reading the input
-    only stores the error, and the workflow raises it by calling `require`.
+    An ambiguous amount, a mistyped IBAN or an impossible date fails the workflow before its first step. A replay reads
+    the input again, so run `rescind replay` before you deploy a stricter check.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
-    _validation_error: ValidationError | None = PrivateAttr(default=None)
-
-    @model_validator(mode="wrap")
+    @model_validator(mode="before")
     @classmethod
-    def _capture_validation_error(
-        cls, data: Any, handler: ModelWrapValidatorHandler[Self], info: ValidationInfo
-    ) -> Self:
-        instance = handler(data)
-        if info.mode == "json" and not info.context:
-            try:
-                validate_new_input(cls, data)
-            except ValidationError as error:
-                instance._validation_error = error  # noqa: SLF001  (same class)
-        return instance
-
-    def require(self) -> None:
-        """Fail the workflow before its first step if the command line would have rejected this input.
-
-        Raises:
-            pydantic.ValidationError: The input is invalid, for example an ambiguous amount.
-        """
-        if self._validation_error and should_reject_invalid_input():
-            raise self._validation_error
+    def _validate_as_new(cls, data: Any, info: ValidationInfo) -> Any:
+        if info.mode == "json" and not info.context:  # the call below comes back here, with a context
+            validate_new_input(cls, data)
+        return data
 
 
 SCHEMA_CHANGES = ("migrate", "add_column", "rename_table")
@@ -156,8 +129,8 @@ class Fulfilled(BaseModel):
     message_id: str
 
 
-class Trip(ValidatedInput, TripBase):
-    """The input of `BookTrip`. To write one by hand, copy `paid_trip.json`, which selects the current booking steps.
+class Trip(ValidatedInput):
+    """The input of `BookTrip`. To write one by hand, copy `paid_trip.json`.
 
     Attributes:
         trip: The business reference of the trip.
@@ -166,6 +139,7 @@ class Trip(ValidatedInput, TripBase):
         hotels: Rooms to book at the supplier that has a lookup API.
         blind_hotels: Rooms to book at the supplier that has none.
         payment: A bank transfer that pays for the bookings. It is the saga's pivot, or point of no return.
+        version: Accepted and ignored.
     """
 
     trip: Annotated[str, Field(pattern=r"^[\w.-]{1,64}$", examples=["trip-17"])]
@@ -174,6 +148,7 @@ class Trip(ValidatedInput, TripBase):
     hotels: list[BookRoom] = Field(default_factory=list[BookRoom])
     blind_hotels: list[BookRoom] = Field(default_factory=list[BookRoom])
     payment: TransferMoney | None = None
+    version: int = 2
 
     @model_validator(mode="after")
     def _require_room(self) -> Self:

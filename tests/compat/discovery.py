@@ -65,13 +65,12 @@ def find_strings(*nodes: ast.AST) -> set[str]:
     }
 
 
-def find_patch_calls(tree: ast.Module) -> list[ast.Call]:
-    """Return a module's calls to `workflow.patched`."""
+def find_patch_calls(tree: ast.Module, function: str = "patched") -> list[ast.Call]:
+    """Return a module's calls to `workflow.patched`, or to the function with the given name."""
     return [
         call
         for call in ast.walk(tree)
-        if isinstance(call, ast.Call)
-        and getattr(call.func, "attr", getattr(call.func, "id", "")) == "patched"
+        if isinstance(call, ast.Call) and getattr(call.func, "attr", getattr(call.func, "id", "")) == function
     ]
 
 
@@ -80,7 +79,8 @@ def find_product_patch_ids() -> set[str]:
     from rescind._core.saga._patches import Marker, Patch  # noqa: PLC0415  (this module also runs on old releases)
 
     trees = parse_modules("workflows", "command_line").values()
-    calls = (call for tree in trees for call in find_patch_calls(tree))
+    functions = ("patched", "deprecate_patch")
+    calls = (call for tree in trees for name in functions for call in find_patch_calls(tree, name))
     return find_strings(*calls) | {
         patch.value for patch in (*Patch, *Marker) if not patch.value.endswith("-")
     }

@@ -110,7 +110,6 @@ def new_trip(*hotels: str, blind: tuple[str, ...] = ()) -> Trip:
         flight=BookFlight(flight="LH123", day="2027-01-10", passenger=who),
         hotels=[room(hotel) for hotel in hotels],
         blind_hotels=[room(hotel) for hotel in blind],
-        version=2,
     )
 
 

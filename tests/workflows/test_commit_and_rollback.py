@@ -10,7 +10,7 @@ from rescind._core.protocol._payloads import Notice, NoticeText
 from rescind._core.protocol._system_workflows import notice_id
 from rescind._core.temporal_reads._workflow_status import describe_workflow_or_none
 from tests.workflows.business import Business, new_environment, new_order, new_trip, report_of, states
-from workflows.book_trip import BookTrip, Trip
+from workflows.book_trip import BookTrip
 from workflows.fulfil_order import FulfilOrder
 from workflows.provision_environment import Environment, ProvisionEnvironment
 
@@ -90,16 +90,13 @@ async def test_booking_whose_responses_are_all_lost_alerts_nobody(
     assert await describe_workflow_or_none(business.client, alert) is None
 
 
-async def test_input_without_a_version_keeps_its_steps_and_logs_them(
-    business: Business, caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize("fields", [{}, {"version": 1}, {"version": 2}], ids=str)
+async def test_trip_of_any_client_books_seats_whatever_its_version(
+    business: Business, fields: dict[str, int]
 ) -> None:
-    trip = Trip(**new_trip("Grand").model_dump(exclude={"version"}))
-    running = await business.start(BookTrip.run, trip)
+    running = await business.start("BookTrip", new_trip("Grand").model_dump(exclude={"version"}) | fields)
     await running.result()
-    assert list(states(await get_saga_report(running))) == ["book_flight#1", "book_room#1", "send_email#1"]
-    (warning,) = [record for record in caplog.records if record.funcName == "book_with_tools"]
-    assert warning.levelname == "WARNING"
-    assert all(name in warning.getMessage() for name in ("book_flight", "book_room", '"version": 2'))
+    assert list(states(await get_saga_report(running))) == ["book_seats#1", "book_stay#1", "send_email#1"]
 
 
 async def test_sold_out_hotel_is_called_once_and_flight_is_cancelled(business: Business) -> None:

@@ -1,11 +1,20 @@
-"""The current example continues the sagas that a released one started, whichever steps a trip's input selects."""
+"""The current example continues the sagas that a released one started.
 
+The exception is a trip whose input lacked `"version": 2`. It no longer replays, but its steps can be undone.
+"""
+
+import asyncio
+import json
+import os
+import sys
 import uuid
 from pathlib import Path
 
 import pytest
 from temporalio.client import Client
 
+from rescind.cli import ExitCode
+from rescind.ledger import install
 from tests.compat.discovery import ROOT
 from tests.compat.released.compare import FOLDER, list_releases, parse_version
 from tests.compat.released.workers import create_environment, run_worker, wait_for_approval_request
@@ -13,6 +22,7 @@ from tests.rescind.ledger.postgres import Server, define_server
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.sagas import Sagas, until
 from tests.rescind.tools.fake_providers import FakeProviders
+from tests.support.forked import CommandResult, run
 from tests.workflows.business import (
     Business,
     new_environment,
@@ -32,17 +42,12 @@ server = define_server("module")
 pytestmark = [pytest.mark.release, pytest.mark.timeout(600)]
 
 
-STEPS = {1: ["book_flight#1", "book_room#1"], 2: ["book_seats#1", "book_stay#1"]}
-CASES = [
-    (release, version)
-    for release in list_releases("application.zip")
-    for version in ((1,) if parse_version(release) < (0, 5) else (1, 2))
-]
+RELEASES = list_releases("application.zip")
 
 
-@pytest.mark.parametrize(("release", "version"), CASES)
+@pytest.mark.parametrize("release", [each for each in RELEASES if parse_version(each) >= (0, 5)])
 async def test_trips_of_a_killed_released_worker_are_finished_rolled_back_or_reset(
-    release: str, version: int, sandbox: FakeProviders, server: Server, tmp_path: Path
+    release: str, sandbox: FakeProviders, server: Server, tmp_path: Path
 ) -> None:
     """The released worker dies during the hotel's call, after it has booked the flight.
 
@@ -52,10 +57,7 @@ async def test_trips_of_a_killed_released_worker_are_finished_rolled_back_or_res
     client = await Client.connect(address, namespace=await new_namespace(address, "trips"))
     environment = create_environment(server, uuid.uuid4().hex, address, client.namespace)
     business = Business(client, sandbox, "trips", "")
-    kept, undone, reset = old = [new_trip("Grand").model_copy(update={"version": version}) for _ in range(3)]
-    unknown_fields = (
-        {"payment"} if version == 2 else {"payment", "version"}
-    )  # to the oldest of these releases
+    kept, undone, reset = old = [new_trip("Grand") for _ in range(3)]
     new = new_trip("Grand", blind=("Plaza",))
     earlier_calls = len(await sandbox.calls("hotels.book"))
 
@@ -65,7 +67,7 @@ async def test_trips_of_a_killed_released_worker_are_finished_rolled_back_or_res
     await sandbox.inject_fault("hotels.book", "hang_after", calls=None)
     released = environment | {"APPLICATION": str(FOLDER / release / "application.zip")}
     async with run_worker("trips.py", "trips", released, FOLDER / f"rescind-{release}.zip", tmp_path):
-        inputs = [trip.model_dump(exclude=unknown_fields) for trip in old]
+        inputs = [trip.model_dump(exclude={"payment"}) for trip in old]  # the oldest release lacks it
         finishing, failing, resetting = [await business.start("BookTrip", each) for each in inputs]
         await until(have_all_called_the_hotel)
     resetting = await Sagas(client, None, "trips").reset(resetting, before_activity=1)
@@ -77,18 +79,61 @@ async def test_trips_of_a_killed_released_worker_are_finished_rolled_back_or_res
         await finishing.result()
         await resetting.result()
         report = report_of(await business.failed(failing))
-    assert states(report) == dict.fromkeys(STEPS[version], "undone") | {"send_email#1": "absent"}
+    assert states(report) == {"book_seats#1": "undone", "book_stay#1": "undone", "send_email#1": "absent"}
     for trip in (kept, reset):
         assert await business.count_bookings(trip) == {"flights": 1, "hotels": 1, "blind": 0}
     assert await business.count_bookings(undone) == {"flights": 0, "hotels": 0, "blind": 0}
     assert await business.count_bookings(new) == {"flights": 1, "hotels": 1, "blind": 1}
 
 
+@pytest.mark.parametrize("release", RELEASES)
+async def test_released_trip_without_a_version_is_named_by_replay_and_can_be_undone(
+    release: str, sandbox: FakeProviders, server: Server, tmp_path: Path
+) -> None:
+    """One trip has completed when the released worker dies, and another waits for the hotel."""
+    address = sandbox.environment["TEMPORAL_ADDRESS"]
+    client = await Client.connect(address, namespace=await new_namespace(address, "trips"))
+    environment = create_environment(server, uuid.uuid4().hex, address, client.namespace)
+    business = Business(client, sandbox, "trips", "")
+    trips = [new_trip("Grand", blind=("Plaza",)), new_trip("Grand")]
+    first, second = (trip.model_dump(exclude={"payment", "version"}) for trip in trips)
+
+    async def run_rescind(*arguments: str) -> CommandResult:
+        return await asyncio.to_thread(
+            run, [sys.executable, "-m", "rescind", *arguments], os.environ | environment
+        )
+
+    async def is_room_booked() -> bool:
+        return (await business.count_bookings(trips[1]))["hotels"] == 1
+
+    released = environment | {"APPLICATION": str(FOLDER / release / "application.zip")}
+    async with run_worker("trips.py", "trips", released, FOLDER / f"rescind-{release}.zip", tmp_path):
+        completed = await business.start("BookTrip", first)
+        await completed.result()
+        await sandbox.inject_fault("hotels.book", "hang_after", calls=None)
+        running = await business.start("BookTrip", second)
+        await until(is_room_booked)
+    await sandbox.clear_faults()
+
+    await asyncio.to_thread(install, environment["RESCIND_LEDGER_ADMIN_DSN"], workers=["worker"])
+    replayed = await run_rescind("replay", "--json", "worker.py", "--task-queue=trips")
+    assert replayed.code == ExitCode.NOT_CLEAN, replayed
+    assert [each["workflow_id"] for each in json.loads(replayed.out)[0]["broken"]] == [running.id]
+
+    await running.terminate()
+    async with run_worker("trips.py", "trips", environment | {"APPLICATION": str(ROOT)}, ROOT, tmp_path):
+        for handle in (completed, running):
+            undone = await run_rescind("undo", handle.id, "--yes")
+            assert undone.code == ExitCode.DONE, undone
+    for trip in trips:
+        assert await business.count_bookings(trip) == {"flights": 0, "hotels": 0, "blind": 0}
+
+
 async def test_three_stories_of_the_last_release_finish_after_its_worker_is_killed(
     sandbox: FakeProviders, server: Server, tmp_path: Path
 ) -> None:
     """The worker dies while a deployment awaits approval, an order sets its status, and a trip is being paid."""
-    release = list_releases("application.zip")[-1]
+    release = RELEASES[-1]
     address = sandbox.environment["TEMPORAL_ADDRESS"]
     client = await Client.connect(address, namespace=await new_namespace(address, "stories"))
     environment = create_environment(server, uuid.uuid4().hex, address, client.namespace)
