@@ -1,8 +1,10 @@
 """JSON-over-HTTP requests with time and size limits. Errors include the provider's message."""
 
 import asyncio
+import ssl
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cache
 from typing import cast
 
 import httpx
@@ -11,14 +13,13 @@ from pydantic_core import from_json
 
 from activities.settings import settings
 from rescind import time_left
-from rescind.tools._http import get_httpx_verify_option
-from rescind.tools._system_names import format_address
-from rescind.tools._urls import is_loopback
+from rescind.tools import format_address
 
 _CONNECT_TIMEOUT_SECONDS = 2.0
 _MAX_RESPONSE_BYTES = 8 << 20
 """Far above the usual few hundred bytes, because a large response still reports the outcome."""
 
+_UNPROXIED_HOSTS = {"localhost", "127.0.0.1", "::1"}
 _WIRE_ENCODING_HEADERS = {"content-encoding", "content-length", "transfer-encoding"}
 
 
@@ -80,12 +81,11 @@ async def send_request(
     seconds = min(settings().http_seconds, time_left())
     connect = min(seconds, _CONNECT_TIMEOUT_SECONDS)
     limits = httpx.Timeout(seconds, connect=connect)
+    is_proxied = httpx.URL(url).host not in _UNPROXIED_HOSTS
     try:
         async with (
             asyncio.timeout(seconds + _CONNECT_TIMEOUT_SECONDS),
-            httpx.AsyncClient(
-                timeout=limits, verify=get_httpx_verify_option(url), trust_env=not is_loopback(url)
-            ) as client,
+            httpx.AsyncClient(timeout=limits, verify=_load_tls_context(), trust_env=is_proxied) as client,
             client.stream(method, url, json=json, headers=headers, params=params) as response,
         ):
             content = await _read_limited_body(response, provider)
@@ -131,6 +131,12 @@ def extract_error_message(content: bytes) -> str:
 def truncate_body(content: bytes) -> str:
     """Return the first 200 characters on one line."""
     return " ".join(content[:800].decode(errors="replace").split())[:200] or "(empty body)"
+
+
+@cache
+def _load_tls_context() -> ssl.SSLContext:
+    """Load the certificates once, because that takes longer than a request."""
+    return httpx.create_ssl_context()
 
 
 def _copy_response_with_body(response: httpx.Response, content: bytes) -> httpx.Response:

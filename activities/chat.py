@@ -11,8 +11,8 @@ from temporalio import activity
 from activities.settings import settings
 from rescind import Call, Repeat, Request, Result, Risk, Tool, escape_control_characters
 from rescind.evidence.http import proves
-from rescind.parsing._aliases import AliasFrom
-from rescind.tools.webhook._client import Webhook, identify_webhook_host
+from rescind.tools import AliasFrom
+from rescind.tools.webhook import Webhook, identify_webhook_host
 
 LONGEST = 40_000
 """Maximum message length in characters. Slack truncates longer ones (docs.slack.dev, "Truncating content")."""

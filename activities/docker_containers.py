@@ -5,7 +5,7 @@
 - Lookup: `find_container` finds the idempotency key in the container's name.
 """
 
-from rescind.tools.docker.service import (
+from rescind.tools.docker import (
     DEPLOY_CONTAINER,
     DeployContainer,
     deploy_container,

@@ -5,6 +5,6 @@
 - Lookup: `find_branch` reads the marker ref.
 """
 
-from rescind.tools.git.branch import CREATE_BRANCH, CreateBranch, create_branch, delete_branch, find_branch
+from rescind.tools.git import CREATE_BRANCH, CreateBranch, create_branch, delete_branch, find_branch
 
 __all__ = ["CREATE_BRANCH", "CreateBranch", "create_branch", "delete_branch", "find_branch"]

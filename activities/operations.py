@@ -11,7 +11,7 @@ from activities.settings import settings
 from rescind import FailureNotice, Outcome, StepReport, escape_control_characters
 from rescind.evidence import NothingHappened, Refused, Unproven
 from rescind.reconciliation import Alert, AlertChannel
-from rescind.tools.smtp._client import build_email, send_via_smtp
+from rescind.tools.smtp import build_email, send_via_smtp
 
 _POSTING_HEARTBEAT = "posting"  # stored in heartbeat details
 _MAX_LISTED_STEPS = 50

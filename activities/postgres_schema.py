@@ -9,16 +9,20 @@ Each commits a marker row in the same transaction as its change. The lookups `fi
 `find_renamed_table` read that marker.
 """
 
-from rescind.tools.postgres.migration import MIGRATE, Migrate, find_migration, migrate, migrate_back
-from rescind.tools.postgres.tables import (
+from rescind.tools.postgres import (
     ADD_COLUMN,
+    MIGRATE,
     RENAME_TABLE,
     AddColumn,
+    Migrate,
     RenameTable,
     add_column,
     drop_column,
     find_added_column,
+    find_migration,
     find_renamed_table,
+    migrate,
+    migrate_back,
     rename_table,
     rename_table_back,
 )

@@ -5,6 +5,6 @@
 - Lookup: `find_bucket` reads the tag.
 """
 
-from rescind.tools.s3.bucket import CREATE_BUCKET, CreateBucket, create_bucket, delete_bucket, find_bucket
+from rescind.tools.s3 import CREATE_BUCKET, CreateBucket, create_bucket, delete_bucket, find_bucket
 
 __all__ = ["CREATE_BUCKET", "CreateBucket", "create_bucket", "delete_bucket", "find_bucket"]

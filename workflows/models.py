@@ -1,13 +1,13 @@
 """The inputs and results of the three workflows, and the checks of those inputs."""
 
+from difflib import get_close_matches
 from typing import Annotated, Any, Self
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationInfo, model_validator
 from temporalio import workflow
 
 from rescind import WhenNew
-from rescind.parsing._suggestions import nearest
-from rescind.parsing._validate_input import validate_new_input
+from rescind.parsing import validate_new_input
 
 with workflow.unsafe.imports_passed_through():
     from activities.airline_seats import BookFlight
@@ -48,9 +48,10 @@ def _validate_tool_name(tool: str) -> None:
     tools = (
         CREATE_BRANCH, CREATE_BUCKET, MIGRATE, ADD_COLUMN, RENAME_TABLE, DEPLOY_CONTAINER, DEPLOY_SERVICE, NOTIFY,
     )  # fmt: skip
-    names = {known.name for known in tools}
+    names = sorted(known.name for known in tools)
     if tool not in names:
-        raise ValueError(f"{tool!r} is not a tool of this workflow.{nearest(tool, names)}")
+        nearest = get_close_matches(tool, names) or names
+        raise ValueError(f"{tool!r} is not a tool of this workflow. Nearest: {', '.join(nearest)}.")
 
 
 class Environment(ValidatedInput):

@@ -12,6 +12,8 @@ _COERCION_ERROR_TYPES = frozenset({"int_type", "int_from_float", "float_type", "
 def validate_new_input[ModelT: BaseModel](model: type[ModelT], plain: JsonValue) -> ModelT:
     """Validate a JSON value as new input, without coercing numbers or booleans.
 
+    Unlike Pydantic's own validation, this also runs the checks that are marked `WhenNew`.
+
     Raises:
         pydantic.ValidationError: The value fails the model's validation, including rules for new input only.
     """

@@ -119,7 +119,7 @@ WebhookAlias: TypeAlias = Annotated[str, AliasFrom(lambda: settings().webhooks)]
 
 
 def load_settings[SettingsT: "ToolSettings"](model: type[SettingsT]) -> SettingsT:
-    """Read `model` from the environment.
+    """Read `ToolSettings`, or a subclass with your own fields, from the environment.
 
     Raises:
         Refused: A variable is invalid. The message omits its value.

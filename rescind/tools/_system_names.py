@@ -15,8 +15,9 @@ _DEFAULT_PORTS = {"git": 9418, "http": 80, "https": 443, "ssh": 22}
 def format_address(url: str) -> str:
     """Return `host[:port][/path]`, without the scheme, credentials, a default port or the query.
 
-    It accepts any text, because a parser's error would quote the URL. If the URL does not start with a valid host, an
-    unescaped password contains a delimiter, and the credentials are taken to end at the last `@`.
+    Use it to name a step's `system`. It accepts any text, because a parser's error would quote the URL. If the URL does
+    not start with a valid host, an unescaped password contains a delimiter, and the credentials are taken to end at the
+    last `@`.
     """
     scheme = _SCHEME_PATTERN.match(url)
     rest = _SCHEME_PATTERN.sub("", url)

@@ -128,7 +128,14 @@ a row's key.
 from rescind.tools._packages import guard_imports
 
 with guard_imports(__name__):
-    from rescind.tools.postgres.migration import MIGRATE, Migrate, Migration
+    from rescind.tools.postgres.migration import (
+        MIGRATE,
+        Migrate,
+        Migration,
+        find_migration,
+        migrate,
+        migrate_back,
+    )
     from rescind.tools.postgres.tables import (
         ADD_COLUMN,
         RENAME_TABLE,
@@ -161,7 +168,10 @@ __all__ = [
     "add_column",
     "drop_column",
     "find_added_column",
+    "find_migration",
     "find_renamed_table",
+    "migrate",
+    "migrate_back",
     "rename_table",
     "rename_table_back",
 ]

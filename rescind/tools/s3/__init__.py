@@ -29,7 +29,14 @@ count it as theirs. `s3.put_object` writes at most 256 KiB, and rejects writes t
 from rescind.tools._packages import guard_imports
 
 with guard_imports(__name__):
-    from rescind.tools.s3.bucket import CREATE_BUCKET, Bucket, CreateBucket
+    from rescind.tools.s3.bucket import (
+        CREATE_BUCKET,
+        Bucket,
+        CreateBucket,
+        create_bucket,
+        delete_bucket,
+        find_bucket,
+    )
     from rescind.tools.s3.find import FIND_BUCKET, FindBucket, FoundBucket
     from rescind.tools.s3.object import PUT_OBJECT, PutObject, StoredObject
 
@@ -43,4 +50,7 @@ __all__ = [
     "FoundBucket",
     "PutObject",
     "StoredObject",
+    "create_bucket",
+    "delete_bucket",
+    "find_bucket",
 ]

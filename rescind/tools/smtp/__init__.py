@@ -18,7 +18,7 @@ detected.
 from rescind.tools._packages import guard_imports
 
 with guard_imports(__name__):
-    from rescind.tools.smtp._client import Subject
+    from rescind.tools.smtp._client import Subject, build_email, send_via_smtp
     from rescind.tools.smtp.address import Address, encode_address
     from rescind.tools.smtp.send import SEND_EMAIL, Email, SendEmail, SentUnproven, correct_email, send_email
 
@@ -29,7 +29,9 @@ __all__ = [
     "SendEmail",
     "SentUnproven",
     "Subject",
+    "build_email",
     "correct_email",
     "encode_address",
     "send_email",
+    "send_via_smtp",
 ]
