@@ -13,7 +13,7 @@ An error's chain of causes can also include these types:
 - `NotTaken`: Rescind did not accept an operator's decision, such as an approval. The message says why.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 from pydantic import ValidationError
 from pydantic_core import to_json
@@ -25,7 +25,12 @@ from temporalio.exceptions import (
     TemporalError,
 )
 
-from rescind._core.contract._redaction import mask_quoted_passwords, redact_message
+from rescind._core.contract._redaction import (
+    cut_outside_credentials,
+    mask_quoted_passwords,
+    redact_message,
+    redact_worker_secrets,
+)
 from rescind._core.contract._sensitive import mask_text
 from rescind._core.contract._sentences import TRUNCATED_MESSAGE
 from rescind.evidence._exception_utils import error_message, iter_causes
@@ -38,6 +43,7 @@ _WRAPPER_FAILURE_TYPES = frozenset(
 
 _MAX_MESSAGE_CHARS = 4_000
 _MAX_TRUNCATION_NOTE_CHARS = 60  # leaves room for the note, so that a message is not truncated twice
+_MAX_MASKED_CHARS = 20_000  # more than is shown, because masking shortens a text
 _MAX_CHAIN_MESSAGE_BYTES = 1_000_000  # with the details, a failure stays below Temporal's 2 MB
 _MAX_DETAILS_BYTES = 500_000
 _MAX_CAUSE_DEPTH = 50
@@ -167,24 +173,73 @@ def mask_message(message: str) -> str:
     return redact_message(mask_text(message))
 
 
-def mask_and_escape(message: str) -> str:
+def _mask_and_escape(message: str) -> str:
     """Mask a message, and escape lone surrogates so that it can be serialized."""
     return mask_message(message).encode(errors="backslashreplace").decode()
 
 
-def are_messages_too_large(errors: Iterable[BaseException]) -> bool:
-    """Return whether the messages of these errors together do not fit into one failure."""
+def truncate_and_escape(message: str) -> str:
+    """Return the masked beginning of a message, with lone surrogates escaped so that it can be serialized and stored.
+
+    Every copy of a message that is shortened for a report, an alert, a log or the ledger is made here. Known values are
+    replaced before the cut, which could split them. The search for the credentials of URLs is slower, and follows it.
+    """
+    message = redact_worker_secrets(mask_text(message))
+    start = cut_outside_credentials(message, _MAX_MASKED_CHARS)
+    unread = len(message) - len(start)
+    start = mask_quoted_passwords(start)
+    excess = max(0, len(start) - _MAX_MESSAGE_CHARS) + unread
+    if unread or excess > _MAX_TRUNCATION_NOTE_CHARS:
+        start = TRUNCATED_MESSAGE.format(start=start[:_MAX_MESSAGE_CHARS], count=excess)
+    return start.encode(errors="backslashreplace").decode()
+
+
+def mask_log_text(text: str) -> str:
+    """Mask a text of a step's log record. Like an error's message, it is cut only if it is too large for a failure."""
+    return truncate_and_escape(text) if len(text) > _MAX_CHAIN_MESSAGE_BYTES else mask_message(text)
+
+
+def mask_error_messages(error: BaseException) -> None:
+    """Mask and escape the messages of an error and its causes in place. Cut nothing, because classifiers read them."""
+    for linked in _list_linked_errors(error):
+        _replace_message(linked, _mask_and_escape)
+
+
+def truncate_oversized_messages(error: BaseException) -> None:
+    """Cut the messages of an error and its causes in place, if they do not fit into one failure together.
+
+    Types and details stay, because a workflow may act on them. A failure that came from Temporal is left as it is,
+    because the SDK would send its original form.
+    """
+    chain = _list_linked_errors(error)
+    if _are_messages_too_large(chain):
+        for linked in chain:
+            if not (isinstance(linked, FailureError) and linked.failure):
+                _replace_message(linked, truncate_and_escape)
+
+
+def _list_linked_errors(error: BaseException) -> list[BaseException]:
+    chain: list[BaseException] = []
+    linked: BaseException | None = error
+    while linked is not None and not any(linked is seen for seen in chain):
+        chain.append(linked)
+        linked = linked.__cause__ or linked.__context__
+    return chain
+
+
+def _replace_message(error: BaseException, convert: Callable[[str], str]) -> None:
+    args = tuple(convert(arg) if isinstance(arg, str) else arg for arg in error.args)
+    if args == error.args:
+        return
+    if isinstance(error, FailureError):  # Temporal sends its `message`, which has no setter
+        FailureError.__init__(error, convert(error.message), exc_args=args)
+    else:
+        BaseException.__init__(error, *args)  # also works for a frozen dataclass
+
+
+def _are_messages_too_large(errors: Iterable[BaseException]) -> bool:
     size = sum(len(error_message(error).encode(errors="backslashreplace")) for error in errors)
     return size > _MAX_CHAIN_MESSAGE_BYTES
-
-
-def truncate_and_escape(message: str) -> str:
-    """Mask and truncate a message, and escape lone surrogates so that it can be serialized and stored."""
-    message = mask_quoted_passwords(mask_message(message))
-    excess = len(message) - _MAX_MESSAGE_CHARS
-    if excess > _MAX_TRUNCATION_NOTE_CHARS:
-        message = TRUNCATED_MESSAGE.format(start=message[:_MAX_MESSAGE_CHARS], count=excess)
-    return message.encode(errors="backslashreplace").decode()
 
 
 def truncate_text(text: str, limit: int) -> str:
@@ -198,12 +253,16 @@ def format_validation_errors(error: ValidationError, root: str) -> list[str]:
 
 
 def error_if_serializable(error: BaseException) -> BaseException | None:
-    """Return the error for use as a failure's cause, or None if Temporal cannot serialize its cause chain."""
+    """Return the error for use as a failure's cause, or None if Temporal cannot serialize its cause chain.
+
+    Call this only after the error was classified, because it applies `truncate_oversized_messages`.
+    """
+    truncate_oversized_messages(error)
     chain = list(iter_causes(error))
     if len(chain) > _MAX_CAUSE_DEPTH or chain[-1].__cause__ is not None:  # too deep, or cyclic
         return None
-    serializable = not are_messages_too_large(chain) and all(
-        mask_and_escape(error_message(cause)) == error_message(cause) and _has_serializable_details(cause)
+    serializable = not _are_messages_too_large(chain) and all(
+        _mask_and_escape(error_message(cause)) == error_message(cause) and _has_serializable_details(cause)
         for cause in chain
     )
     return error if serializable and not _has_secret_in_context(chain[-1]) else None

@@ -28,12 +28,14 @@ _SECRET_KEY_KIND = re.compile(r"API|ACCESS|AUTH|CRYPT|MASTER|PRIVATE|SECRET|SIGN
 _PUBLIC_NAME_SUFFIXES = ("USER", "USERNAME", "HOST", "DB", "DATABASE")
 _WEBHOOK_PATH = re.compile(r"""https?://[^/\s]+/([^\s,"']+)""")
 _PLAIN_PATH = re.compile(rf"(?:(?:{_SHORT_WORD}|v\d)(?:[/_.-]+|$))*")
-_URL_TOKEN = re.compile(
-    rf"""(https?://)(?!{_SHORT_WORD}[:@])([\w.~%+=-]{{8,}})(?=(?::|:x-oauth-basic)?@)"""
-    r"|([?&](?i:(?:[\w-]*(?:api|access|auth|client|private|refresh|security|subscription)[_-]?)?(?:key|token|secret)"
+_USER_TOKEN = re.compile(rf"(https?://)(?!{_SHORT_WORD}[:@])([\w.~%+=-]{{8,}})(?=(?::|:x-oauth-basic)?@)")
+"""A token in place of a URL's user."""
+_QUERY_TOKEN = re.compile(
+    r"([?&](?=[\w-]{3,}+=)"  # rules out short names quickly
+    r"(?i:(?:[\w-]*(?:api|access|auth|client|private|refresh|security|subscription)[_-]?)?(?:key|token|secret)"
     r"""|sig|[\w-]*signature)=)([\w.~%+/=:-]{7,}[\w=-])"""
 )
-"""A token in place of a URL's user, or in its query. Other keys, such as `idempotency_key`, are not secret."""
+"""A token in a URL's query. Other keys, such as `idempotency_key`, are not secret."""
 _QUERY_PASSWORD = re.compile(r"[?&](?:ssl)?password=(([^&\s]+)[^&]*)")
 _KEYWORD_PASSWORD = re.compile(r"(?<!\S)(?:ssl)?password\s*=\s*(?:'((?:\\.|[^'\\])*)'|((?:\\.|\S)+))")
 _UNQUOTED_PASSWORD = re.compile(r"(?<!\S)(?:ssl)?password\s*=\s*([^'\s].*?)(?=\s+\w+\s*=|$)")
@@ -42,9 +44,16 @@ _MIN_SECRET_CHARS = 8
 """Shorter values would also match ordinary text."""
 
 # A password that is already a variable's name in brackets is left as it is.
-_QUOTED_URL_PASSWORD = re.compile(
-    r"""(://[^\s/?#:"\[]*:)(?!\[[\w.-]+\]@)[^\s/?#"]+(?=@)|([?&](?:ssl)?password=)(?!\[[\w.-]+\])[^\s&#'"]+"""
+_URL_CREDENTIALS = (
+    re.compile(r"""(://[^\s/?#:"\[]*:)(?!\[[\w.-]+\]@)[^\s/?#"]+(?=@)"""),
+    re.compile(r"""([?&](?:ssl)?password=)(?!\[[\w.-]+\])[^\s&#'"]+"""),
+    _USER_TOKEN,
+    _QUERY_TOKEN,
 )
+"""The first group of each is kept. As alternatives of one pattern, they would search several times more slowly."""
+
+_UNFINISHED_CREDENTIAL = re.compile(r"""(?:://[^\s/?#"]*|[?&][\w-]*=[\w.~%+/=:-]*)\Z""")
+"""The end of a text that could be the beginning of one of `_URL_CREDENTIALS`, but does not match it yet."""
 
 is_rescind_activity: ContextVar[bool] = ContextVar("rescind_is_rescind_activity", default=False)
 """True while a step or another activity of Rescind runs. The application's other activities are not redacted."""
@@ -71,21 +80,33 @@ def redact_message(text: str) -> str:
 
     Use it only for messages. A request or a result must keep its values, because the compensation needs them.
     """
+    return mask_quoted_passwords(redact_worker_secrets(text)) if is_rescind_activity.get() else text
+
+
+def redact_worker_secrets(text: str) -> str:
+    """Like `redact_message`, but only for the secrets in the environment, which are quick to find in a long text."""
     if not is_rescind_activity.get():
         return text
     for name, secret in _list_message_secrets(tuple(os.environ.items())):
+        if secret not in text:
+            continue
         if _PLAIN_WORDS.fullmatch(secret):
             text = re.sub(rf"(?<!\w){re.escape(secret)}(?!\w)", f"[{name.upper()}]", text)
         else:
             text = text.replace(secret, f"[{name.upper()}]")
-    return mask_quoted_passwords(text)
+    return text
 
 
 def mask_quoted_passwords(text: str) -> str:
     """Mask the password or token of each URL in a message. This reads no environment, so a workflow may call it."""
-    for pattern, kept in ((_QUOTED_URL_PASSWORD, r"\1\2"), (_URL_TOKEN, r"\1\3")):
-        text = pattern.sub(kept + MASK, text)
+    for pattern in _URL_CREDENTIALS:
+        text = pattern.sub(rf"\1{MASK}", text)
     return text
+
+
+def cut_outside_credentials(text: str, limit: int) -> str:
+    """Return at most `limit` characters, and no beginning of a credential that `mask_quoted_passwords` would miss."""
+    return text if len(text) <= limit else _UNFINISHED_CREDENTIAL.sub("", text[:limit])
 
 
 def has_redaction_marker(text: str) -> bool:
@@ -148,7 +169,7 @@ def _find_secrets(name: str, value: str) -> list[str]:
     in_urls = [
         *find_url_passwords(value),
         *(item for pair in _QUERY_PASSWORD.findall(value) for item in pair),
-        *(match[2] or match[4] for match in _URL_TOKEN.finditer(value)),
+        *(match[2] for pattern in (_USER_TOKEN, _QUERY_TOKEN) for match in pattern.finditer(value)),
         *_find_webhook_paths(name, value),
     ]
     in_keywords = ["".join(groups) for groups in _KEYWORD_PASSWORD.findall(value)]

@@ -26,7 +26,7 @@ _MIN_MASKED_CHARS = 3
 _MIN_SUBSTRING_CHARS = 6
 """A shorter value is masked in text only as a whole word."""
 
-_QUOTED_INPUT = re.compile(r"(?<=input_value=).*(?=, input_type=)")
+_QUOTED_INPUT = re.compile(r"(input_value=).*(?=, input_type=)")
 """Pydantic abbreviates the input in its errors, so that a search for the whole value would miss it."""
 
 _SCALARS = frozenset({str, int, float, bool, type(None)})
@@ -246,7 +246,7 @@ def mask_text(text: str, secrets: Collection[str] | None = None) -> str:
             text = text.replace(secret, MASK)
         else:
             text = re.sub(rf"(?<![^\W_]){re.escape(secret)}(?![^\W_])", MASK, text)
-    return _QUOTED_INPUT.sub(MASK, text)
+    return _QUOTED_INPUT.sub(rf"\1{MASK}", text)
 
 
 def track_secrets(model_type: type[BaseModel], data: JsonValue, other_names: Collection[str] = ()) -> None:

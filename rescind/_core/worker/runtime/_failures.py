@@ -11,13 +11,12 @@ from contextlib import contextmanager
 from datetime import timedelta
 
 from temporalio import activity
-from temporalio.exceptions import ApplicationError, ApplicationErrorCategory, FailureError
+from temporalio.exceptions import ApplicationError, ApplicationErrorCategory
 
 from rescind._core._timings import TIMINGS
 from rescind._core.contract._errors import (
     TAKEN_OVER_FAILURE_TYPE,
-    are_messages_too_large,
-    mask_and_escape,
+    mask_error_messages,
     truncate_and_escape,
 )
 from rescind._core.contract._sentences import IN_FLIGHT_WAIT_PREFIX, NOT_STARTED_MARK
@@ -91,24 +90,13 @@ def _to_runtime_error(error: BaseException) -> RuntimeError:
 def sanitize_error_messages() -> Generator[None]:
     """Mask the secrets in any exception raised in the block, in place because it is classified by its type.
 
-    A message is otherwise changed only if Temporal could not deliver it: it has a lone surrogate (left by providers
-    that truncate text), or it is too large (some clients include the whole response).
+    A message is otherwise changed only if it has a lone surrogate (left by providers that truncate text), which
+    Temporal could not deliver. Even a huge one stays whole, because its end may have the code of a decline.
     """
     try:
         yield
     except Exception as error:
-        chain: list[BaseException] = []
-        current: BaseException | None = error
-        while current is not None and not any(current is seen for seen in chain):
-            chain.append(current)
-            current = current.__cause__ or current.__context__
-        sanitize = truncate_and_escape if are_messages_too_large(chain) else mask_and_escape
-        for current in chain:
-            args = tuple(sanitize(arg) if isinstance(arg, str) else arg for arg in current.args)
-            if any(old is not new and old != new for old, new in zip(current.args, args, strict=True)):
-                current.args = args
-                if isinstance(current, FailureError):  # Temporal sends its `message`, which has no setter
-                    FailureError.__init__(current, sanitize(current.message), exc_args=args)
+        mask_error_messages(error)
         raise
 
 

@@ -23,7 +23,7 @@ from temporalio.worker import (
 
 from rescind._core.adapters._activity_context import InfoOverrideInterceptor, override_info
 from rescind._core.approvals._payloads import RecordDecisionInput, RequestApprovalInput
-from rescind._core.contract._errors import mask_message
+from rescind._core.contract._errors import mask_log_text, truncate_oversized_messages
 from rescind._core.contract._redaction import is_rescind_activity
 from rescind._core.contract._sensitive import activity_secrets
 from rescind._core.contract._tracebacks import drop_engine_frames
@@ -113,9 +113,12 @@ class _OuterInbound(WrapperInterceptor):
     async def execute_activity(self, input: ExecuteActivityInput) -> Any:  # noqa: A002  (Temporal's own parameter name)
         try:
             return await super().execute_activity(input)
-        except ApplicationError as failure:
-            if any(isinstance(detail, FailedAttempt) for detail in failure.details):
-                drop_engine_frames(failure)
+        except Exception as error:
+            if is_rescind_activity.get():  # Temporal also sends the error that was being handled
+                truncate_oversized_messages(error)
+            details = error.details if isinstance(error, ApplicationError) else ()
+            if any(isinstance(detail, FailedAttempt) for detail in details):
+                drop_engine_frames(error)
             raise
 
     async def intercept(self, call: ExecuteActivityInput) -> Any:
@@ -304,11 +307,12 @@ def _is_permanent_provider_error(error: BaseException) -> bool:
     return any(isinstance(value, int) and is_permanent_status(value) for value in (status, code))
 
 
-def filter_activity_logs() -> None:
+def filter_activity_logs(shorten: logging.Filter) -> None:
     """Keep secrets, sensitive values and the retries during an outage out of the logs that a step writes to."""
     OUTAGE_LOGGER.addFilter(_mask_log_record)
     for logger in (activity.logger.base_logger, logging.getLogger("stamina")):
-        logger.addFilter(lower_outage_record)  # first, because masking can turn an exception into text
+        logger.addFilter(lower_outage_record)  # first, because the others can turn an exception into text
+        logger.addFilter(shorten)  # what it drops needs no masking
         logger.addFilter(_mask_log_record)
 
 
@@ -321,16 +325,16 @@ def _mask_log_record(record: logging.LogRecord) -> bool:
     except TypeError, ValueError, KeyError:  # a malformed logging call must not fail the tool
         message = record.msg = f"{record.msg} {record.args}"
         record.args = ()
-    if (masked := mask_message(message)) != message:
+    if (masked := mask_log_text(message)) != message:
         record.msg = masked
         record.args = ()
     if record.exc_info and (error := record.exc_info[1]):
         trace = "".join(traceback.format_exception(error))
-        if mask_message(trace) != trace:
+        if (masked := mask_log_text(trace)) != trace:
             record.exc_info = None
-            record.exc_text = trace
+            record.exc_text = masked
     fields = vars(record)
     for name in fields.keys() - _STANDARD_RECORD_FIELDS:
         if isinstance(fields[name], str):
-            fields[name] = mask_message(fields[name])
+            fields[name] = mask_log_text(fields[name])
     return True

@@ -4,7 +4,7 @@ import re
 from contextlib import suppress
 from typing import Any
 
-from rescind._core.contract._errors import error_if_serializable, mask_message, truncate_text
+from rescind._core.contract._errors import error_if_serializable, truncate_and_escape, truncate_text
 from rescind.evidence._exception_utils import error_message, iter_causes
 
 _STATUS_ERRORS = {"httpx.HTTPStatusError", "httpx2.HTTPStatusError", "requests.HTTPError"}
@@ -13,9 +13,6 @@ _HELP_LINK = re.compile(r"\nFor more information check: \S+(?<![.])")
 """The last line of httpx's message, which links to a general explanation of the status."""
 
 _MAX_BODY_CHARS = 300
-
-_MAX_MASKED_CHARS = 20_000
-"""More than is shown, because a secret must be whole to be recognized."""
 
 
 def add_response_body(message: str, error: BaseException) -> str:
@@ -26,7 +23,7 @@ def add_response_body(message: str, error: BaseException) -> str:
     for cause in iter_causes(error):
         if _is_status_error(cause) and error_message(cause) in message:
             # The message is masked later, but a secret that the limit cuts in two would no longer be found.
-            words = mask_message(_read_body(cause)[:_MAX_MASKED_CHARS]).split()
+            words = truncate_and_escape(_read_body(cause)).split()
             body = truncate_text(" ".join(words), _MAX_BODY_CHARS)
             if body and body not in message:
                 return f"{_HELP_LINK.sub('', message)}: {body}"

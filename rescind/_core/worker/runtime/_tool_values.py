@@ -211,7 +211,7 @@ def _split_result_version(result: JsonValue) -> tuple[JsonValue, JsonValue]:
 
 def _safe_repr(result: object) -> str:
     try:
-        return truncate_and_escape(repr(result)[:_MAX_REPR_CHARS])
+        return truncate_and_escape(repr(result))[:_MAX_REPR_CHARS]
     except Exception:  # noqa: BLE001  (a custom `repr` may raise anything)
         return f"a {type(result).__name__}"
 

@@ -28,7 +28,7 @@ async def test_secrets_reach_no_alert_log_or_stored_error(
 
     @activity.defn
     async def charge(order: str) -> str:
-        activity.logger.warning("calling: %s", QUOTED)
+        activity.logger.warning("calling: %s", QUOTED, exc_info=ConnectionError(QUOTED))
         return f"{order} with {KEY}"
 
     @activity.defn
