@@ -20,12 +20,18 @@ def read_supported(component: str) -> str:
     return versions
 
 
+def read_sdk_range() -> tuple[str, str]:
+    """Return the oldest and the newest supported temporalio, which may be the same."""
+    ends = read_supported("`temporalio`").split(" to ")
+    return ends[0], ends[-1]
+
+
 def test_package_requirements_match_supported_versions() -> None:
     """The package accepts the supported versions, and the tests pin the newest temporalio."""
     pythons = [name.rpartition(" ")[2] for name in PROJECT["classifiers"] if "Python :: 3." in name]
     assert read_supported("Python") == ", ".join(pythons)
     assert PROJECT["requires-python"] == f">={pythons[0]}"
-    oldest, newest = read_supported("`temporalio`").split(" to ")
+    oldest, newest = read_sdk_range()
     assert f"temporalio>={oldest},<2" in PROJECT["dependencies"]
     assert f"\ntemporalio=={newest}." in text("constraints.txt")
     assert (
@@ -35,8 +41,8 @@ def test_package_requirements_match_supported_versions() -> None:
 
 
 def test_tested_sdk_versions() -> None:
-    """The speed-only SDK patches apply to exactly the supported range."""
-    oldest, newest = (int(end.removeprefix("1.")) for end in read_supported("`temporalio`").split(" to "))
+    """A worker warns of exactly the versions outside the supported range."""
+    oldest, newest = (int(end.removeprefix("1.")) for end in read_sdk_range())
     assert list(TESTED_VERSIONS) == [f"1.{minor}" for minor in range(oldest, newest + 1)]
 
 

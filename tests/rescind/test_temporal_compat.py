@@ -48,7 +48,6 @@ def test_import_without_the_hooks():
         (f"{INSTANCE}._apply_resolve_activity", lambda self, job, extra: None, "_apply_resolve_activity"),
         (f"{_workflow_instance.__name__}._ActivityHandle._resolve_failure", None, "_resolve_failure"),
         (INSTANCE, type("Rewritten", (), {}), "_pending_activities"),
-        ("temporalio.client.WorkflowExecutionDescription._from_raw_description", None, "_from_raw"),
         ("temporalio.bridge.proto.workflow_activation.QueryWorkflow", None, "query_id"),
     ],
 )
@@ -85,7 +84,6 @@ def test_field_that_a_later_sdk_adds_is_accepted(monkeypatch):
 OPTIONAL_HOOKS = {
     "require_activation_hooks",
     "InlinePayloadDataConverter",
-    "NoSerializationContextRunner",
     "patch_openai_model_input",
     "hook_openai_runs",
     "hook_openai_tools",

@@ -87,8 +87,7 @@ class EncryptionConfig:
             return self.build_codec(codec.inner) if self.key_ring else codec
         codec = codec or _import_codec()
         if self.key_ring:
-            layered = _ContextualCodec if isinstance(codec, WithSerializationContext) else _LayeredCodec
-            return layered(inner=codec, key_ring=self.key_ring, is_enabled=self.is_enabled)
+            return _LayeredCodec(inner=codec, key_ring=self.key_ring, is_enabled=self.is_enabled)
         if self.is_enabled and codec is None:
             raise EncryptionError(
                 "Encryption is on, but there is only a digest key and no payload codec. Nothing was started. Add an "
@@ -166,7 +165,7 @@ def _import_codec() -> PayloadCodec | None:
 
 
 @dataclass(frozen=True)
-class _LayeredCodec(PayloadCodec):
+class _LayeredCodec(PayloadCodec, WithSerializationContext):
     """Encrypts the output of the application's codec, which may compress it, for example.
 
     Decoding always decrypts, even if `is_enabled` is False, so that keys can be rolled out before they are used.
@@ -184,14 +183,7 @@ class _LayeredCodec(PayloadCodec):
         decrypted = await self.key_ring.decode(payloads)
         return await self.inner.decode(decrypted) if self.inner else decrypted
 
-
-class _ContextualCodec(_LayeredCodec, WithSerializationContext):
-    """A `_LayeredCodec` that passes the serialization context on to the application's codec.
-
-    It is a separate class, because workflows run faster if no codec takes a serialization context.
-    """
-
-    def with_context(self, context: SerializationContext) -> _ContextualCodec:
+    def with_context(self, context: SerializationContext) -> _LayeredCodec:
         inner = self.inner
         return (
             replace(self, inner=inner.with_context(context))

@@ -213,19 +213,14 @@ class _SagaInboundInterceptor(WorkflowInboundInterceptor):
                 if header.startswith(OPEN_SAGA_HEADER_PREFIX):
                     return owns_saga(header.removeprefix(OPEN_SAGA_HEADER_PREFIX))
         result = await super().handle_query(input)
-        if isinstance(result, WorkflowMetadata):
-            self._add_details(result)
-        elif input.query == METADATA_QUERY and isinstance(result, RawValue):  # pre-encoded in temporalio 1.38
+        if input.query == METADATA_QUERY and isinstance(result, RawValue):
             metadata: WorkflowMetadata = PayloadConverter.default.from_payload(
                 result.payload, WorkflowMetadata
             )
-            self._add_details(metadata)
+            registry = find_registry()
+            self._details.add_to(metadata, registry.render_keyed_sagas() if registry else "")
             return RawValue(PayloadConverter.default.to_payload(metadata))
         return result
-
-    def _add_details(self, metadata: WorkflowMetadata) -> None:
-        registry = find_registry()
-        self._details.add_to(metadata, registry.render_keyed_sagas() if registry else "")
 
     async def handle_signal(self, input: HandleSignalInput) -> None:  # noqa: A002  (Temporal's own parameter name)
         current_live_details.set(self._details)

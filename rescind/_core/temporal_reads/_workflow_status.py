@@ -3,8 +3,8 @@
 `describe_owner_workflow` finds the last run of the saga's workflow. `describe_saga_owner` also decides whether a
 running workflow still has the saga, by means of `is_saga_forgotten`.
 
-Callers may undo a saga whose owner is CLOSED, so an open workflow counts as CLOSED only with proof. An unknown status
-or an unanswered Query must leave it RUNNING.
+Callers may undo a saga whose owner is CLOSED, so an open workflow counts as CLOSED only with proof. An unanswered Query
+must leave it RUNNING. A status that only a newer server knows is raised as `UnknownStatusError`, and so proves nothing.
 """
 
 from collections.abc import AsyncIterator
@@ -26,7 +26,6 @@ from temporalio.api.history.v1 import HistoryEvent, WorkflowExecutionStartedEven
 from temporalio.api.query.v1 import WorkflowQuery
 from temporalio.api.workflow.v1 import WorkflowExecutionInfo, WorkflowExecutionVersioningInfo
 from temporalio.api.workflowservice.v1 import (
-    DescribeWorkflowExecutionRequest,
     GetWorkflowExecutionHistoryReverseRequest,
     ListWorkflowExecutionsRequest,
     QueryWorkflowRequest,
@@ -51,7 +50,6 @@ from rescind._core.protocol._saga_activities import (
 )
 from rescind._core.protocol._states import SagaState
 from rescind._core.temporal_reads._run_events import LOCAL_ACTIVITY_MARKER, is_unkeyed_seal, read_scheduled
-from rescind._temporal_compat import parse_workflow_description
 
 _CLOSED_STATUSES = {
     WorkflowExecutionStatus.COMPLETED: "Completed",
@@ -88,6 +86,21 @@ _NEW_EXECUTION_INITIATORS = (
     ContinueAsNewInitiator.CONTINUE_AS_NEW_INITIATOR_RETRY,
     ContinueAsNewInitiator.CONTINUE_AS_NEW_INITIATOR_CRON_SCHEDULE,
 )
+
+
+class UnknownStatusError(RPCError):
+    """The SDK cannot convert a run's status. As after any other failed request, the run is not known to be closed.
+
+    It is no outage, so the sweeper reports the saga, and leaves it as it is.
+    """
+
+    def __init__(self, workflow_id: str, error: ValueError) -> None:
+        super().__init__(
+            f"this version of temporalio cannot read the status of the workflow {workflow_id!r} ({error}), so that "
+            "workflow may still be running. Upgrade Rescind and temporalio",
+            RPCStatusCode.OUT_OF_RANGE,
+            b"",
+        )
 
 
 class SagaWorkflowState(StrEnum):
@@ -189,25 +202,17 @@ def _get_first_run_id(run: WorkflowExecutionDescription) -> str:
 async def describe_workflow(
     client: Client, workflow_id: str, run_id: str | None = None
 ) -> WorkflowExecutionDescription:
-    """Describe the given run, by default the latest. A status that the SDK does not know is None.
+    """Describe the given run, by default the latest.
 
     Raises:
         temporalio.service.RPCError: The run does not exist, or the server is unavailable.
+        UnknownStatusError: The run has a status that the SDK does not know.
     """
     timeout = TIMINGS.workflow_describe_timeout
     try:
         return await client.get_workflow_handle(workflow_id, run_id=run_id).describe(rpc_timeout=timeout)
-    except ValueError:  # the SDK cannot convert the status
-        request = DescribeWorkflowExecutionRequest(
-            namespace=client.namespace,
-            execution=WorkflowExecution(workflow_id=workflow_id, run_id=run_id or ""),
-        )
-        response = await client.workflow_service.describe_workflow_execution(
-            request, retry=True, timeout=timeout
-        )
-        if response.workflow_execution_info.status not in map(int, WorkflowExecutionStatus):
-            response.workflow_execution_info.ClearField("status")
-        return await parse_workflow_description(client, response)
+    except ValueError as error:
+        raise UnknownStatusError(workflow_id, error) from error
 
 
 async def describe_workflow_or_none(
@@ -224,9 +229,12 @@ async def describe_workflow_or_none(
 
 async def is_workflow_open(client: Client, workflow_id: str) -> bool:
     """Return whether the workflow's latest run is open, following a continue-as-new that happens meanwhile."""
-    run = await describe_workflow_or_none(client, workflow_id)
-    if run is not None and run.status is WorkflowExecutionStatus.CONTINUED_AS_NEW:
-        run = await _follow_chain(client, run)
+    try:
+        run = await describe_workflow_or_none(client, workflow_id)
+        if run is not None and run.status is WorkflowExecutionStatus.CONTINUED_AS_NEW:
+            run = await _follow_chain(client, run)
+    except UnknownStatusError:
+        return True
     return is_run_open(run)
 
 

@@ -27,7 +27,7 @@ from typing import Any
 from pydantic_core import to_json
 from temporalio.api.history.v1 import HistoryEvent
 from temporalio.api.workflowservice.v1 import DescribeWorkflowExecutionResponse
-from temporalio.client import WorkflowExecutionStatus
+from temporalio.client import WorkflowExecutionDescription, WorkflowExecutionStatus
 from temporalio.converter import DataConverter, PayloadCodec, WithSerializationContext
 from temporalio.service import RPCError, RPCStatusCode
 from temporalio.workflow import ParentClosePolicy
@@ -53,7 +53,6 @@ from rescind._core.protocol._remote_calls import BeginRemoteInput, BeginRemoteRe
 from rescind._core.protocol._saga_activities import AwaitDecisionInput, DeclarePivotInput
 from rescind._core.resume._reset_point import ResetPlan, plan_reset
 from rescind._core.temporal_reads._workflow_status import describe_owner_workflow
-from rescind._temporal_compat import parse_workflow_description
 
 SAGA = "order/run-1~own"
 
@@ -369,8 +368,10 @@ class Records:
                 "first_run_id": saga.first_run_id if runs is self.histories else run_id,
                 "status": int(WorkflowExecutionStatus["RUNNING" if run_id in self.running else "FAILED"]),
             }
-            return await parse_workflow_description(
-                self, DescribeWorkflowExecutionResponse(workflow_execution_info=info)
+            return await WorkflowExecutionDescription._from_raw_description(
+                DescribeWorkflowExecutionResponse(workflow_execution_info=info),
+                self.namespace,
+                self.data_converter,
             )
 
         async def signal(_name):

@@ -117,8 +117,13 @@ async def test_sweep_decides_by_saga_and_workflow(
     assert started == [expected == "undoing", expected == "reconciling"]
 
 
-@pytest.mark.parametrize("status", [_PAUSED, _FUTURE_STATUS])
-async def test_workflow_has_ended_only_with_a_known_closed_status(stage, on_describe, status: int) -> None:
+@pytest.mark.parametrize(
+    ("status", "at_first", "later"),
+    [(_PAUSED, "running", "running held-up"), (_FUTURE_STATUS, "not-looked-at", "not-looked-at")],
+)
+async def test_workflow_has_ended_only_with_a_known_closed_status(
+    stage, on_describe, status, at_first, later
+):
     """The test server can neither pause a workflow nor invent a status."""
     saga = await stage.add()
 
@@ -127,9 +132,10 @@ async def test_workflow_has_ended_only_with_a_known_closed_status(stage, on_desc
 
     on_describe(replace_status)
 
-    assert summarize(await sweep(stage)) == "running"
-    assert summarize(await sweep(stage, no_progress_after=INSTANT)) == "running held-up"
+    assert summarize(await sweep(stage)) == at_first
+    assert summarize(await sweep(stage, no_progress_after=INSTANT)) == later
     assert await is_workflow_open(stage.client, saga.handle.id)
+    assert not await is_workflow_open(stage.client, undo_id(saga.name))
 
 
 async def test_unknown_workflow_is_gone_only_after_the_grace_period(stage: Stage) -> None:
