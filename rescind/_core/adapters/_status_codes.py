@@ -11,6 +11,7 @@ Sources: `doc/statuscodes.md` and `doc/http-grpc-status-mapping.md` of gRPC, and
 
 import re
 from contextlib import suppress
+from functools import lru_cache
 from typing import NamedTuple
 
 from temporalio.exceptions import ApplicationError
@@ -99,7 +100,12 @@ def _read_grpc_status(error: BaseException) -> _GrpcStatus:
         status: object = getattr(error, "status", None)
         if type(status).__name__ == "RPCStatusCode":  # Temporal's client leaves it out of the message
             message = f"StatusCode.{getattr(status, 'name', '')} {message}"
-    found = _GRPC_STATUS.search(f"{type(error).__name__}: {message}")  # an `ApplicationError` adds its type
+    return _parse_grpc_status(f"{type(error).__name__}: {message}")  # an `ApplicationError` adds its type
+
+
+@lru_cache(maxsize=4)  # several rules ask about one error, whose message may be huge
+def _parse_grpc_status(text: str) -> _GrpcStatus:
+    found = _GRPC_STATUS.search(text)
     if found is None or found.lastgroup is None:
         return _GrpcStatus("", "")
     code = found[found.lastgroup]
