@@ -3,13 +3,12 @@
 import asyncio
 import multiprocessing
 import os
-import shutil
 import signal
 import sys
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
-from multiprocessing import forkserver, util
+from multiprocessing import forkserver
 from tempfile import NamedTemporaryFile
 
 from embedded import adopt
@@ -34,7 +33,6 @@ def preload_starter() -> Generator[None]:
         yield
     finally:
         IS_PRELOADED.reset(token)
-        shutil.rmtree(util.get_temp_dir(), ignore_errors=True)  # the demo exits without `atexit` handlers
 
 
 async def run_forked_starter(environment: Mapping[str, str], args: Sequence[str]) -> tuple[int, str]:

@@ -1,7 +1,6 @@
 """Docker health check: exits with 0 if this container's worker has polled Temporal recently, otherwise with 1."""
 
 import asyncio
-import os
 import socket
 import sys
 from datetime import UTC, datetime, timedelta
@@ -45,8 +44,4 @@ def main(task_queue: str) -> int:
 
 
 if __name__ == "__main__":
-    code = main(sys.argv[1] if len(sys.argv) > 1 else "rescind")
-    sys.stdout.flush()
-    # The SDK's threads can crash the process at interpreter exit (sdk-python issue 300). `rescind.cli.leave`
-    # does the same, but importing it would slow down every check.
-    os._exit(code)
+    sys.exit(main(sys.argv[1] if len(sys.argv) > 1 else "rescind"))

@@ -1,9 +1,11 @@
 """Turns the end of a command into a message and an exit code, and exits the process."""
 
 import asyncio
+import atexit
 import logging
 import os
 import sys
+import threading
 import traceback
 from collections.abc import Coroutine
 from contextlib import suppress
@@ -17,6 +19,8 @@ from rescind._core.ledger._errors import LedgerNotInstalled
 from rescind._core.protocol._formatting import escape_control_characters
 from rescind._operator._errors import ExitCode, Stopped
 
+_THREAD_WAIT_SECONDS = 3
+
 
 def run(app: typer.Typer | Coroutine[Any, Any, int]) -> NoReturn:
     """Run a Typer application or a coroutine, then exit the process with its exit code.
@@ -24,26 +28,41 @@ def run(app: typer.Typer | Coroutine[Any, Any, int]) -> NoReturn:
     A command sets the code by raising `typer.Exit` or `Stopped`; a coroutine returns it. Usage errors exit with 2,
     Ctrl-C with 130, and unexpected exceptions with 70 and a traceback.
 
-    Use it instead of `asyncio.run` in short scripts, which the Temporal client's threads occasionally crash during
-    interpreter shutdown. It flushes logs and output but skips `atexit` handlers, so close resources in the coroutine.
+    The process exits normally, so `atexit` handlers run. But if a thread is still busy after three seconds, such as
+    that of a step which has outlasted a worker's shutdown, the process ends without waiting for it or for the handlers.
     """
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, TextIOWrapper):
             stream.reconfigure(errors="replace")
-    leave(_run_to_exit_code(app))
+    code = int(_run_to_exit_code(app))
+    _flush_output()
+    limit_wait_for_threads(code)
+    sys.exit(code)
+
+
+def limit_wait_for_threads(code: int) -> None:
+    """End the process with `code` if the interpreter waits too long for its threads before the `atexit` handlers."""
+    timer = threading.Timer(_THREAD_WAIT_SECONDS, leave, [code])
+    timer.daemon = True
+    timer.start()
+    atexit.register(timer.cancel)  # the last handler runs first, so the others may take any time
 
 
 def leave(code: int) -> NoReturn:
-    """Flush all output and exit immediately, skipping interpreter shutdown.
-
-    The Temporal client's threads occasionally crash a short-lived process during interpreter shutdown, which
-    replaces its exit code (sdk-python issue 300).
-    """
+    """Flush all output and exit immediately, without waiting for threads or running `atexit` handlers."""
     logging.shutdown()
-    for stream in (sys.stdout, sys.stderr):
-        with suppress(OSError, ValueError):  # broken pipe or closed stream
-            stream.flush()
+    _flush_output()
     os._exit(code)
+
+
+def _flush_output() -> None:
+    """Discard what a broken pipe does not take, because the interpreter would replace the exit code with 120."""
+    for stream in (sys.stdout, sys.stderr):
+        with suppress(OSError, ValueError):  # a closed stream, or one without a descriptor
+            try:
+                stream.flush()
+            except OSError:
+                os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
 
 
 def _run_to_exit_code(program: typer.Typer | Coroutine[Any, Any, int]) -> int:

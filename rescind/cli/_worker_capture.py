@@ -126,11 +126,14 @@ class WorkerCapture:
         with (
             mock.patch.multiple(Worker, __init__=create, __aenter__=enter, __aexit__=leave, run=run),
             mock.patch("os._exit", self._exit_process),
+            mock.patch(
+                "rescind.cli._exit.limit_wait_for_threads"
+            ),  # the program's exit does not end this process
         ):
             run_program()
 
     def _exit_process(self, status: int) -> NoReturn:
-        """Keep the program's own success from passing for the replay's. `rescind.cli.run` ends with `os._exit`."""
+        """Keep the program's own success from passing for the replay's."""
         is_fork = os.getpid() != self._process_id
         if status or is_fork or self._has_taken_over:
             _EXIT_PROCESS(status)

@@ -1,9 +1,10 @@
+import asyncio
 import sys
 
 from temporalio.client import WorkflowFailureError
 
 from rescind import get_saga_report
-from rescind.cli import connect, run
+from rescind.cli import connect
 
 
 async def main(workflow_id: str, *arguments: str) -> int:
@@ -18,4 +19,4 @@ async def main(workflow_id: str, *arguments: str) -> int:
     return 0
 
 
-run(main(*sys.argv[1:]))
+sys.exit(asyncio.run(main(*sys.argv[1:])))

@@ -1,3 +1,4 @@
+import asyncio
 import sys
 from collections.abc import Sequence
 from datetime import timedelta
@@ -8,7 +9,7 @@ from temporalio.exceptions import FailureError, is_cancelled_exception
 from temporalio.worker import Worker
 
 from rescind import RecordState, RescindPlugin, Risk, Saga, idempotency_key, undoable_remote
-from rescind.cli import connect, run
+from rescind.cli import connect
 
 with workflow.unsafe.imports_passed_through():
     from shop import Declined, courier, payments
@@ -99,12 +100,11 @@ class Loop:
         return results
 
 
-async def main(order: str, item: str) -> int:
+async def main(order: str, item: str) -> None:
     client, goal = await connect(plugins=[RescindPlugin()]), {"order": order, "item": item}
     async with Worker(client, task_queue="loop", workflows=[Loop], activities=[ask_model, run_tool]):
         print(await client.execute_workflow(Loop.run, goal, id=f"loop-{order}", task_queue="loop"))
-    return 0
 
 
 if __name__ == "__main__":
-    run(main(*sys.argv[1:]))
+    asyncio.run(main(*sys.argv[1:]))

@@ -1,3 +1,4 @@
+import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
@@ -5,7 +6,7 @@ from temporalio import activity, workflow
 from temporalio.worker import Worker
 
 from rescind import RescindPlugin, Risk, Saga, undoable
-from rescind.cli import connect, run
+from rescind.cli import connect
 
 with workflow.unsafe.imports_passed_through():
     from activities import charge, refund
@@ -31,7 +32,7 @@ class InvoiceOrder:
             await saga.commit(final=True)
 
 
-async def main() -> int:
+async def main() -> None:
     client = await connect(plugins=[RescindPlugin()])
     async with Worker(
         client,
@@ -41,8 +42,7 @@ async def main() -> int:
         activity_executor=ThreadPoolExecutor(100),
     ):
         await client.execute_workflow(InvoiceOrder.run, "30", id="invoice-30", task_queue="invoices")
-    return 0
 
 
 if __name__ == "__main__":
-    run(main())
+    asyncio.run(main())

@@ -6,7 +6,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.worker import Worker
 
 from rescind import RescindPlugin, Saga, undoable
-from rescind.cli import connect, run
+from rescind.cli import connect
 
 addresses = {"ada": "Rome"}
 
@@ -46,7 +46,7 @@ class Order:
             await saga.commit()
 
 
-async def main() -> int:
+async def main() -> None:
     client = await connect(plugins=[RescindPlugin()])
     async with Worker(client, task_queue="ada", workflows=[Order], activities=[set_address]):
         first = await client.start_workflow(Order.run, "Oslo", id="ada-1", task_queue="ada")
@@ -55,8 +55,7 @@ async def main() -> int:
         second = await client.start_workflow(Order.run, "Paris", id="ada-2", task_queue="ada")
         await asyncio.gather(first.result(), second.result(), return_exceptions=True)
     print(addresses)
-    return 0
 
 
 if __name__ == "__main__":
-    run(main())
+    asyncio.run(main())

@@ -1,8 +1,10 @@
+import asyncio
+
 from temporalio import workflow
 from temporalio.worker import Worker
 
 from rescind import RescindPlugin, Saga, StepFailed
-from rescind.cli import connect, run
+from rescind.cli import connect
 
 with workflow.unsafe.imports_passed_through():
     from rooms import RESERVE_ROOM, ReserveRoom, open_hotel
@@ -22,7 +24,7 @@ class BookWithFallback:
             await saga.commit()
 
 
-async def main() -> int:
+async def main() -> None:
     client = await connect(plugins=[RescindPlugin([RESERVE_ROOM])])
     async with Worker(client, task_queue="families", workflows=[BookWithFallback]):
         for rooms in ([101, 102], [201, 102]):
@@ -32,8 +34,7 @@ async def main() -> int:
     for hotel in ("grand", "plaza"):
         with open_hotel(hotel) as db:
             print(hotel, [room for (room,) in db.execute("select room from taken")])
-    return 0
 
 
 if __name__ == "__main__":
-    run(main())
+    asyncio.run(main())

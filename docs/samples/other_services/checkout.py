@@ -1,3 +1,4 @@
+import asyncio
 from contextlib import suppress
 from datetime import timedelta
 
@@ -7,7 +8,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.worker import Worker
 
 from rescind import RescindPlugin, Saga, undoable_remote
-from rescind.cli import connect, run
+from rescind.cli import connect
 
 undoable_remote(
     "Charge",
@@ -51,7 +52,7 @@ async def refund(order: str) -> None:
     print("refunded", charges.pop(activity.info().activity_id, None))
 
 
-async def main() -> int:
+async def main() -> None:
     client, plain_client = await connect(plugins=[RescindPlugin()]), await connect()
     async with (
         Worker(client, task_queue="shop", workflows=[Checkout]),
@@ -59,8 +60,7 @@ async def main() -> int:
     ):
         with suppress(WorkflowFailureError):
             await client.execute_workflow(Checkout.run, "17", id="checkout-17", task_queue="shop")
-    return 0
 
 
 if __name__ == "__main__":
-    run(main())
+    asyncio.run(main())

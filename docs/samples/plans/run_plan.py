@@ -1,10 +1,12 @@
+import asyncio
+import sys
 from pathlib import Path
 
 from temporalio.client import WorkflowFailureError
 from temporalio.worker import Worker
 
 from rescind import RescindPlugin
-from rescind.cli import connect, run
+from rescind.cli import connect
 from rescind.parsing import read_document
 from rescind.plans import ExecutePlan, ExecutePlanInput, check, preview
 from toolbox import TOOLS
@@ -29,4 +31,4 @@ async def main() -> int:
     return 0
 
 
-run(main())
+sys.exit(asyncio.run(main()))

@@ -1,3 +1,4 @@
+import asyncio
 from contextlib import suppress
 from datetime import timedelta
 from itertools import count
@@ -8,7 +9,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.worker import Worker
 
 from rescind import RescindPlugin, Saga, get_saga_report, idempotency_key, undoable
-from rescind.cli import connect, run
+from rescind.cli import connect
 
 payments: dict[str, str] = {}  # the provider's payments, with the key of each
 numbers = count(1)
@@ -54,15 +55,14 @@ class Order:
             raise ApplicationError("out of stock")
 
 
-async def main() -> int:
+async def main() -> None:
     client = await connect(plugins=[RescindPlugin()])
     async with Worker(client, task_queue="lost", workflows=[Order], activities=[charge, refund]):
         handle = await client.start_workflow(Order.run, id="lost-response", task_queue="lost")
         with suppress(WorkflowFailureError):
             await handle.result()
         print("fully undone:", (await get_saga_report(handle)).is_fully_undone)
-    return 0
 
 
 if __name__ == "__main__":
-    run(main())
+    asyncio.run(main())

@@ -1,3 +1,4 @@
+import asyncio
 from contextlib import suppress
 from uuid import uuid4
 
@@ -7,7 +8,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.worker import Worker
 
 from rescind import RescindPlugin, Saga, get_saga_report
-from rescind.cli import connect, run
+from rescind.cli import connect
 from rescind.tools.git import CREATE_BRANCH, CreateBranch
 from rescind.tools.s3 import CREATE_BUCKET, CreateBucket
 
@@ -22,7 +23,7 @@ class CreatePreview:
             raise ApplicationError("the smoke test failed")
 
 
-async def main() -> int:
+async def main() -> None:
     client = await connect(plugins=[RescindPlugin([CREATE_BRANCH, CREATE_BUCKET])])
     async with Worker(client, task_queue="previews", workflows=[CreatePreview]):
         name = f"preview-{uuid4()}"
@@ -31,8 +32,7 @@ async def main() -> int:
             await handle.result()
     for step in (await get_saga_report(handle)).steps:
         print(step.tool, step.state, step.restoration.grade)
-    return 0
 
 
 if __name__ == "__main__":
-    run(main())
+    asyncio.run(main())

@@ -4,6 +4,7 @@ Leave `rescind dev` running, and point `PGDATABASE` and PostgreSQL's other `PG..
 database. `database="default"` selects that database. Then run `python release.py`.
 """
 
+import asyncio
 from uuid import uuid4
 
 from temporalio import workflow
@@ -12,7 +13,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.worker import Worker
 
 from rescind import RescindPlugin, Saga
-from rescind.cli import connect, run
+from rescind.cli import connect
 from rescind.tools.postgres import MIGRATE, Migrate
 
 
@@ -27,7 +28,7 @@ class Release:
             raise ApplicationError("the smoke test failed")
 
 
-async def main() -> int:
+async def main() -> None:
     client = await connect(plugins=[RescindPlugin([MIGRATE])])
     async with Worker(client, task_queue="releases", workflows=[Release]):
         for down in ("DROP TABLE coupon, voucher", "DROP TABLE coupon"):
@@ -35,8 +36,7 @@ async def main() -> int:
                 await client.execute_workflow(Release.run, down, id=str(uuid4()), task_queue="releases")
             except WorkflowFailureError as error:
                 print(error.cause)
-    return 0
 
 
 if __name__ == "__main__":
-    run(main())
+    asyncio.run(main())

@@ -1,3 +1,4 @@
+import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
@@ -7,7 +8,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.worker import Worker
 
 from rescind import RescindPlugin, Saga, get_saga_report
-from rescind.cli import connect, run
+from rescind.cli import connect
 
 with workflow.unsafe.imports_passed_through():
     from payments import charge, refund
@@ -29,7 +30,7 @@ class Buy:
         return f"sold, {left} left"
 
 
-async def main() -> int:
+async def main() -> None:
     client = await connect(plugins=[RescindPlugin()])
     async with Worker(
         client,
@@ -47,8 +48,7 @@ async def main() -> int:
             except WorkflowFailureError:
                 report = await get_saga_report(handle)
                 print(item, "failed, fully undone:", report.is_fully_undone)
-    return 0
 
 
 if __name__ == "__main__":
-    run(main())
+    asyncio.run(main())

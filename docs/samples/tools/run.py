@@ -1,15 +1,16 @@
+import asyncio
 from uuid import uuid4
 
 from temporalio.client import WorkflowFailureError
 from temporalio.worker import Worker
 
 from rescind import RescindPlugin
-from rescind.cli import connect, run
+from rescind.cli import connect
 from rooms import RESERVE_ROOM, open_hotel
 from stay import BookStay
 
 
-async def main() -> int:
+async def main() -> None:
     client = await connect(plugins=[RescindPlugin([RESERVE_ROOM])])
     async with Worker(client, task_queue="stays", workflows=[BookStay]):
         for rooms in ([101, 102], [201, 102]):
@@ -20,7 +21,6 @@ async def main() -> int:
                 print(error.cause)
     with open_hotel("grand") as db:
         print("taken:", [room for (room,) in db.execute("select room from taken order by room")])
-    return 0
 
 
-run(main())
+asyncio.run(main())

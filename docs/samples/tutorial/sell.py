@@ -4,16 +4,17 @@ With `REJECT_DUPLICATE`, a repeated order fails with `WorkflowAlreadyStartedErro
 because a second run could charge the card again.
 """
 
+import asyncio
 import sys
 
 from temporalio.client import WorkflowFailureError
 from temporalio.common import WorkflowIDReusePolicy
 
 from rescind import get_saga_report
-from rescind.cli import connect, run
+from rescind.cli import connect
 
 
-async def main(order: str, event: str) -> int:
+async def main(order: str, event: str) -> None:
     client = await connect()
     handle = await client.start_workflow(
         "SellTicket",
@@ -28,7 +29,6 @@ async def main(order: str, event: str) -> int:
         report = await get_saga_report(handle)
         assert report  # None only if the workflow opened no saga
         print(f"{report.outcome}: {report.error}")
-    return 0
 
 
-run(main(*sys.argv[1:]))
+asyncio.run(main(*sys.argv[1:]))

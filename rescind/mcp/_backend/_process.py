@@ -170,4 +170,4 @@ if __name__ == "__main__":
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with suppress(KeyboardInterrupt):
         run_backend(BackendFiles(Path(sys.argv[1])))
-    os._exit(0)  # the Temporal client's threads can crash the interpreter's shutdown
+    os._exit(0)  # a step's thread may still wait for its upstream, and must not keep the backend alive

@@ -1,5 +1,8 @@
 """`rescind.cli.run` turns the end of a command or a coroutine into an exit code and a message."""
 
+import subprocess
+import sys
+
 import pytest
 
 from rescind.cli import ExitCode, Stopped
@@ -52,3 +55,56 @@ def test_process_exits_with_code_of_its_command(
     with unattended.started(word) as process:
         output, _ = process.communicate()
     assert (process.returncode, [text for text in texts if text not in output]) == (code, [])
+
+
+PROGRAM = """
+import atexit, os, sys, threading
+from concurrent.futures import ThreadPoolExecutor
+
+from rescind.cli import _exit, run
+
+threads = ThreadPoolExecutor()
+
+
+async def main():
+    {body}
+    return 5
+
+
+run(main())
+"""
+
+
+def run_program(*body: str) -> subprocess.CompletedProcess[str]:
+    source = PROGRAM.format(body="; ".join(body))
+    return subprocess.run([sys.executable, "-c", source], capture_output=True, text=True, check=False)
+
+
+def test_atexit_handlers_run_to_their_end() -> None:
+    """The handler waits for every other thread, so the timer that limits the wait for threads must have stopped."""
+    ran = run_program(
+        "_exit._THREAD_WAIT_SECONDS = 3600",
+        "threads.submit(int)",
+        "atexit.register(print, 'closed')",
+        "atexit.register(lambda: [each.join() for each in threading.enumerate()[1:]])",
+    )
+    assert (ran.returncode, ran.stdout, ran.stderr) == (5, "closed\n", "")
+
+
+@pytest.mark.parametrize(("end", "code"), [("pass", 5), ("raise KeyboardInterrupt", 130)])
+def test_stuck_thread_does_not_keep_the_process_alive(end: str, code: int) -> None:
+    ran = run_program(
+        "_exit._THREAD_WAIT_SECONDS = 0", "threads.submit(threading.Event().wait)", "print('done')", end
+    )
+    assert (ran.returncode, ran.stdout) == (code, "done\n")
+
+
+def test_broken_pipe_does_not_replace_the_exit_code() -> None:
+    ran = run_program(
+        "sys.stdout = open(1, 'w', closefd=False)",
+        "print('unread')",
+        "reader, writer = os.pipe()",
+        "os.dup2(writer, 1)",
+        "os.close(reader)",
+    )
+    assert (ran.returncode, ran.stderr) == (5, "")

@@ -144,4 +144,4 @@ if __name__ == "__main__":
         stages = [f"{name}/{number + 1}" for name, count in calls.items() for number in range(count)]
     for stage in stages:
         run_scenario(stage)
-    os._exit(0)  # the SDK can crash while the interpreter exits
+    os._exit(0)
