@@ -126,14 +126,12 @@ class WorkerCapture:
         with (
             mock.patch.multiple(Worker, __init__=create, __aenter__=enter, __aexit__=leave, run=run),
             mock.patch("os._exit", self._exit_process),
-            mock.patch(
-                "rescind.cli._exit.limit_wait_for_threads"
-            ),  # the program's exit does not end this process
+            mock.patch("rescind.cli._exit.limit_wait_for_threads", self._exit_process),
         ):
             run_program()
 
     def _exit_process(self, status: int) -> NoReturn:
-        """Keep the program's own success from passing for the replay's."""
+        """Keep the program's own success from passing for the replay's, even after the wait for its threads."""
         is_fork = os.getpid() != self._process_id
         if status or is_fork or self._has_taken_over:
             _EXIT_PROCESS(status)
