@@ -7,6 +7,9 @@ from typing import Any
 
 import pytest
 from temporalio import workflow
+from temporalio.api.enums.v1 import TaskQueueKind
+from temporalio.api.taskqueue.v1 import TaskQueue
+from temporalio.api.workflowservice import v1 as api
 from temporalio.service import RPCError
 
 from tests.rescind.conftest import NewWorker
@@ -24,15 +27,46 @@ NEEDS_PATCH = catch(saga(step("a"), WAIT, BUG), saga(step("b"), COMMIT, key="nex
 async def test_query_that_runs_new_code_leaves_patches_active(
     sagas: Sagas, world: World, new_worker: NewWorker
 ) -> None:
-    """The query is queued before the signal and polled after it, so its history ends with an unhandled event."""
+    """The query's history ends with a workflow task that a worker has started, and which then fails.
+
+    The server holds a new query back while a task is pending. So this one is sent first, to a sticky queue whose worker
+    never answers, and it reaches the real worker after that queue's timeout. The test plays the other workers.
+    """
+    service, namespace = sagas.client.workflow_service, sagas.client.namespace
+    normal = TaskQueue(name=sagas.task_queue)
+    sticky = TaskQueue(name=world.name, kind=TaskQueueKind.TASK_QUEUE_KIND_STICKY, normal_name=normal.name)
+
+    async def poll(queue: TaskQueue) -> api.PollWorkflowTaskQueueResponse:
+        request = api.PollWorkflowTaskQueueRequest(namespace=namespace, task_queue=queue, identity="other")
+        return await service.poll_workflow_task_queue(request)
+
+    async def is_sticky_queue_polled() -> bool:
+        request = api.DescribeTaskQueueRequest(namespace=namespace, task_queue=sticky)
+        return bool((await service.describe_task_queue(request)).pollers)
+
     async with new_worker(**WORKER):
-        handle = await start(sagas, world, NEEDS_PATCH)
+        handle = await start(sagas, world, NEEDS_PATCH, task_timeout=timedelta(minutes=2))
         await sagas.until(handle, "workflow_task_completed", 2)
+    await handle.signal("signal", [])
+    await service.respond_workflow_task_completed(
+        api.RespondWorkflowTaskCompletedRequest(
+            namespace=namespace,
+            task_token=(await poll(normal)).task_token,
+            sticky_attributes={"worker_task_queue": sticky, "schedule_to_start_timeout": {"seconds": 8}},
+        )
+    )
+    unanswered = asyncio.create_task(poll(sticky))
+    await until(is_sticky_queue_polled)
     query = asyncio.create_task(handle.query("rescind_report"))
-    await asyncio.wait([query], timeout=0.5)  # the server does not show a queued query
+    assert (await unanswered).HasField("query")
     await scripted.resume(handle)
+    started = await poll(sticky)
+
     async with new_worker(**WORKER, max_cached_workflows=10):
         assert (await query)["steps"]
+        await service.respond_workflow_task_failed(
+            api.RespondWorkflowTaskFailedRequest(namespace=namespace, task_token=started.task_token)
+        )
         await handle.result()
     assert world.log == ["make a", "unmake a", "make b"]
 
