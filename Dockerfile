@@ -1,5 +1,5 @@
 # The image for the workers, the console, the ledger installation job, the git server and the fake providers.
-FROM python:3.15.1-slim-trixie AS build
+FROM python:3.15.3-slim-trixie AS build
 ENV PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_ROOT_USER_ACTION=ignore \
     PIP_CONSTRAINT=/src/constraints.txt PIP_BUILD_CONSTRAINT=/src/constraints.txt
 WORKDIR /src
@@ -10,7 +10,7 @@ COPY rescind_dev rescind_dev
 RUN python -m venv --without-pip /opt/rescind \
     && python -m pip --python /opt/rescind/bin/python install --group app aiosmtpd fastapi flask flask-cors localstripe "moto[s3]" psutil .
 
-FROM python:3.15.1-slim-trixie
+FROM python:3.15.3-slim-trixie
 # Workers verify the SSH signatures of operators with ssh-keygen.
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends git openssh-client \

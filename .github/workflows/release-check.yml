@@ -18,7 +18,7 @@ jobs:
     outputs:
       areas: ${{ steps.list.outputs.areas }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - id: list
@@ -38,14 +38,14 @@ jobs:
       matrix:
         area: ${{ fromJSON(needs.list-areas.outputs.areas) }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
           fetch-depth: 0 # the cost check may count the commit that recorded its limits
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
           python-version-file: .python-version
-      - uses: actions/setup-node@v6
+      - uses: actions/setup-node@v7
         with:
           node-version: 26
       # The tests start their own Docker engines, and refuse to do so beside another.
@@ -56,7 +56,7 @@ jobs:
           SCRIPT: ${{ (github.event_name == 'schedule' || matrix.area == 'mutants') && 'soak' || 'release-check' }}
           AREA: ${{ matrix.area }}
       - if: ${{ !cancelled() }}
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: test-results-${{ strategy.job-index }}
           path: build/test-results
@@ -67,10 +67,10 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
           python-version-file: .python-version
       # Strands cannot share .venv, so its tests install it from this file into an environment of their own.

@@ -60,8 +60,8 @@ def download_debian_packages(root: Path, names: tuple[str, ...], target: Path) -
 
 def build_stand_ins(engine: Engine, root: Path, context: Path) -> None:
     """Give the engine each of `IMAGES`, on the Debian in `root`. `context` is a new folder for their files."""
-    python = ensure_pinned_package("python", _find_version("python"))
-    postgres = ensure_pinned_package("postgresql", _find_version("postgres"))
+    python = ensure_pinned_package("python", _find_series("python"))
+    postgres = ensure_pinned_package("postgresql", _find_series("postgres"))
     shutil.copytree(Path(__file__).with_name("stand_ins"), context)
     shutil.copytree(python, context / "python", symlinks=True)
     shutil.copytree(postgres, context / "postgres", symlinks=True)
@@ -78,9 +78,10 @@ def build_stand_ins(engine: Engine, root: Path, context: Path) -> None:
         engine.run("docker", "build", f"--target={stage}", f"--tag={image}", *prefixes, context)
 
 
-def _find_version(name: str) -> str:
+def _find_series(name: str) -> str:
+    """Return an image's version without its patch number, because conda-forge publishes a patch later."""
     (version,) = re.findall(rf"(?m)^{name}:([\d.]+)", "\n".join(IMAGES))
-    return version
+    return version.rpartition(".")[0]
 
 
 def _download_wheels(python: Path, target: Path) -> None:
