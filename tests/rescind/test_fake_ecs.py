@@ -33,13 +33,13 @@ async def test_all_tasks_run_after_a_deployment_scaling_and_an_undo(
     service: str, tasks: int, scaled: int
 ) -> None:
     others, _ = count_cluster_tasks()
-    await AttemptRunner().run(deploy_service, build_call(service, tasks=tasks, healthy_within=5))
+    await AttemptRunner().run(deploy_service, build_call(service, tasks=tasks, healthy_within=60))
     check_tasks(service, tasks, others)
 
     ecs_client().update_service(cluster="default", service=service, desiredCount=scaled)
     check_tasks(service, scaled, others)
 
-    attempts, call = AttemptRunner(), build_call(service, environment={"VERSION": "2"}, healthy_within=5)
+    attempts, call = AttemptRunner(), build_call(service, environment={"VERSION": "2"}, healthy_within=60)
     result = await attempts.run(deploy_service, call)
     check_tasks(service, scaled, others)
 

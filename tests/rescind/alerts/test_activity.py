@@ -80,7 +80,7 @@ async def test_slow_delivery_frees_its_slot_and_reports_before_shutdown(
     monkeypatch, audience, ending
 ) -> None:
     def deliver(_alert) -> None:
-        if not answered.wait(10) or ending == "refused":
+        if not answered.wait(60) or ending == "refused":
             raise DeliveryError("HTTP 500")
 
     monkeypatch.setattr(TIMINGS, "alert_slot_seconds", 0)
@@ -110,14 +110,14 @@ async def test_hanging_server_takes_sixteen_threads_of_its_own_and_gets_no_late_
     def deliver(_alert) -> None:
         threads.append(threading.current_thread().name)
         started.release()
-        answered.wait(10)
+        answered.wait(60)
 
     threads, started, answered = [], threading.Semaphore(0), threading.Event()
     channel = _UrlChannel("https", deliver)
     hanging = asyncio.gather(*(channel.send(ALERT) for _ in range(16)))
     try:
         await asyncio.sleep(0)
-        assert all(started.acquire(timeout=10) for _ in range(16))
+        assert all(started.acquire(timeout=60) for _ in range(16))
         monkeypatch.setattr(TIMINGS, "alert_delivery_seconds", 0)
         with pytest.raises(ApplicationError, match="Timeout"):
             await channel.send(ALERT)

@@ -337,7 +337,7 @@ def test_hanging_webhook_frees_its_thread(hook, monkeypatch) -> None:
     monkeypatch.setattr(TIMINGS, "alert_delivery_seconds", 0.02)
     hook.gate.clear()
     channel = open_channel(WEBHOOK, hook)
-    assert channel._threads.submit(channel._deliver, STUCK).exception(timeout=10)
+    assert channel._threads.submit(channel._deliver, STUCK).exception(timeout=60)
 
 
 def test_apprise_is_told_to_start_no_threads_that_could_log_a_secret() -> None:

@@ -29,9 +29,14 @@ class Plans:
         self.plans: dict[str, Any] = defaultdict(lambda: "basic", unset=None)
         self.writes: dict[str, list[Any]] = defaultdict(list)
         self.requests, self.keys = Counter[tuple[str, Any]](), set[str]()
+        self.unread: dict[str, Any] = {}
         self.stale: dict[str, tuple[float, Any]] = {}
 
     def get(self, customer: str) -> Any:
+        if (
+            customer in self.unread
+        ):  # the lag begins here, so that the first read is stale however late it comes
+            self.stale[customer] = time.monotonic() + 2, self.unread.pop(customer)
         until, value = self.stale.get(customer, (0, None))
         return value if time.monotonic() < until else self.plans[customer]
 
@@ -41,7 +46,7 @@ class Plans:
         if "unreachable" in customer and not is_undo:
             raise ConnectionError
         if "lagging" in customer and not is_undo:
-            self.stale[customer] = time.monotonic() + 2, self.plans[customer]
+            self.unread[customer] = self.plans[customer]
         if idempotency_key() not in self.keys and not ("deaf" in customer and is_undo):
             self.keys.add(idempotency_key())
             self.plans[customer] = plan.lower() if isinstance(plan, str) else plan

@@ -11,7 +11,7 @@ from rescind import Saga, SagaRefused, undoable
 from rescind._core.ledger._client import Ledger
 from rescind._core.protocol._locks import OnceInput
 from rescind._core.worker.coordination import _lock_activities, _workflow_retries
-from tests.rescind.adapters.steps.app import BODIES, SECOND, RunBody, call, get_outcome, pause, retries
+from tests.rescind.adapters.steps.app import BODIES, RunBody, call, get_outcome, retries
 from tests.rescind.sagas import eventually
 
 CRON = {"cron_schedule": "@every 1s", "retry_policy": retries(3)}
@@ -67,8 +67,6 @@ async def do(word):
             await do("commit")
     elif word == "continue":
         workflow.continue_as_new("continued")
-    elif word == "wait":
-        await pause()
     else:
         options = {"repeat": {"once": False}, "other": {"key": "other"}}.get(word, {})
         async with Saga(**{"key": "invoice"} | options) as saga:
@@ -124,19 +122,33 @@ async def test_retry_of_a_new_start_runs_the_saga_again(app, books):
 
 
 async def test_retry_waits_for_the_commit_during_which_a_run_timed_out(app, books, monkeypatch):
-    is_waiting = asyncio.Event()
+    """A timeout cannot wait for the commit to begin. So a signal fails the run, also without any cleanup."""
+    is_committing, is_waiting = asyncio.Event(), asyncio.Event()
     promote = Ledger.promote
 
     async def promote_late(*args, **options):
+        is_committing.set()
         await is_waiting.wait()
         return await promote(*args, **options)
 
     async def note_recovery(*_):
         is_waiting.set()
 
-    monkeypatch.setattr(Ledger, "promote", promote_late)
+    def time_out():
+        workflow._Runtime.current()._set_workflow_failure(ApplicationError("the run has timed out"))
+
+    async def run():
+        workflow.set_signal_handler("time out", time_out)
+        await do("commit")
+
+    # The commit must arrive even if its activity is cancelled meanwhile.
+    monkeypatch.setattr(
+        Ledger, "promote", lambda *args, **options: asyncio.shield(promote_late(*args, **options))
+    )
     monkeypatch.setattr(_workflow_retries, "request_recovery", note_recovery)
-    handle = await app.start(attempts("commit wait"), retry_policy=retries(0), run_timeout=3 * SECOND)
+    handle = await app.start(run, retry_policy=retries(2))
+    await is_committing.wait()
+    await handle.signal("time out")
     assert (await get_outcome(handle), books) == ("SagaRefused", ["bill"])
 
 
