@@ -9,7 +9,7 @@ PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check 
 PYTHON ?=
 unexport PYTHONHOME PYTHONPATH PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo up down world test test-ci release-check test-all soak mutants test-servers check lint mypy pyright docs venv servers compose-temporal
+.PHONY: help demo up down world test test-ci release-check test-all soak mutants collect test-servers check lint mypy pyright docs venv servers compose-temporal
 
 # A folder below tests/, such as rescind/recovery. It limits test-ci, test-all, release-check and soak.
 AREA ?=
@@ -45,6 +45,7 @@ help:
 	@echo "make test-all       run test-ci and release-check together"
 	@echo "make soak           run every test at full size, with the growth tests and the tests of the oracles"
 	@echo "make mutants        plant one-line faults in the engine, and check that make test finds each"
+	@echo "make collect        import the tests of every tier without running them"
 	@echo "make check          check formatting, lint and types"
 	@echo "make docs           build the manual with the API and CLI reference into build/docs"
 	@echo "make venv           install the Python packages; PYTHON=... selects the interpreter"
@@ -86,6 +87,11 @@ soak: test-servers
 
 mutants: test-servers
 	@$(BIN)/python -m tests.mutants
+
+# The other targets import only their own tiers, and some tests exist only at full size. Exit code 5 means that
+# every module was imported and no test was selected.
+collect: $(DEV_INSTALLED)
+	RESCIND_SOAK=1 $(BIN)/python -m pytest --quiet --deselect tests; [ $$? = 5 ]
 
 test-servers: $(DEV_INSTALLED)
 	@$(call ensure_servers)
