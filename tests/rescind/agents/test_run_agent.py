@@ -14,7 +14,7 @@ from tests.rescind.sagas import Sagas, get_undone_things
 from tests.rescind.toy_world import TOOLS, World
 from tests.support.app import define_worker
 
-pytestmark = [pytest.mark.release, pytest.mark.usefixtures("worker")]
+pytestmark = pytest.mark.usefixtures("worker")
 
 FINISH = ("finish", {"summary": "all is there", "success": True})
 

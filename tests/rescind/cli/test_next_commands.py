@@ -26,8 +26,6 @@ from tests.support.application import LEDGER_LOGIN
 from tests.support.commands import point_at
 from tests.support.databases import create_database
 
-pytestmark = pytest.mark.release
-
 DOWN, BOOKS = set[str](), list[str]()
 
 

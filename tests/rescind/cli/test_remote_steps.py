@@ -1,14 +1,10 @@
 """The operator commands work on a step that another service runs."""
 
-import pytest
-
 from rescind.cli._app import app
 from tests.rescind.adapters.remote.test_remote_steps import client, shop
 from tests.support.commands import invoke_async, point_at
 
 __all__ = ["client", "shop"]
-
-pytestmark = pytest.mark.release
 
 
 async def test_remote_step_is_previewed_undone_and_retried(shop, stack_environment, ledger_dsn) -> None:

@@ -35,8 +35,6 @@ from tests.support.application import LEDGER_LOGIN
 from tests.support.commands import invoke_async
 from tests.support.databases import create_database
 
-pytestmark = pytest.mark.release
-
 __all__ = ["views"]
 
 KINDS = get_args(CaseKind)

@@ -30,8 +30,6 @@ from tests.rescind.mcp.proxies import (
 from tests.rescind.tools.postgres_fixtures import run
 from tests.support.forked import kill_on_exit
 
-pytestmark = pytest.mark.release
-
 OWN_TOOLS = ["rescind_history", "rescind_checkpoint", "rescind_undo"]
 NOTIFICATIONS: list[object] = []
 

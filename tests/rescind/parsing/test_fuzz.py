@@ -18,8 +18,6 @@ from rescind.plans._expressions import UnresolvedReferenceError, resolve_express
 from tests.rescind.parsing.samples import SAMPLES
 from tests.rescind.plans.sample_tools import step, validate_steps
 
-pytestmark = pytest.mark.release
-
 SCALE = 30 if os.environ.get("RESCIND_SOAK") else 1
 
 FRAGMENTS = [

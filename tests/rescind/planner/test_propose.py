@@ -32,7 +32,7 @@ from tests.rescind.sagas import eventually
 from tests.rescind.toy_world import MAKE_THING, TOOLS, WORLDS
 from tests.support.app import ConnectApp
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.ci
 
 Propose = Callable[..., Awaitable[Proposal]]
 

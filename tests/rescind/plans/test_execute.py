@@ -13,7 +13,7 @@ from rescind.plans import ExecutePlanInput, Plan, Problem
 from tests.rescind.plans.conftest import Plans
 from tests.rescind.sagas import eventually
 
-pytestmark = [pytest.mark.release, pytest.mark.usefixtures("plan_worker")]
+pytestmark = pytest.mark.usefixtures("plan_worker")
 
 
 async def test_steps_side_by_side(plans: Plans) -> None:

@@ -3,7 +3,6 @@
 import cProfile
 import os
 
-import pytest
 from temporalio.bridge.proto.workflow_activation import WorkflowActivation
 from temporalio.bridge.proto.workflow_completion import WorkflowActivationCompletion
 from temporalio.worker import WorkflowInstance, WorkflowInstanceDetails
@@ -12,8 +11,6 @@ from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner
 from rescind.plans import ExecutePlan
 from tests.rescind.conftest import NewWorker
 from tests.rescind.plans.conftest import Plans
-
-pytestmark = pytest.mark.release
 
 STEPS = 1_000 if os.environ.get("RESCIND_SOAK") else 120
 MAX_CALLS = 3_000_000 if os.environ.get("RESCIND_SOAK") else 500_000

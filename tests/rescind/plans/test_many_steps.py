@@ -66,7 +66,6 @@ def count_calls(work: Callable[[], object]) -> int:
 
 
 @pytest.mark.parametrize("shape", [side_by_side, in_a_row, in_layers, all_wrong, irrevocable])
-@pytest.mark.release
 def test_validation_work_is_linear(shape: Callable[[int], list[dict[str, Any]]]) -> None:
     """The longest plan needs about twice the function calls of one with half as many steps."""
 

@@ -11,7 +11,7 @@ from tests.workflows.conftest import sandbox
 
 __all__ = ["sandbox"]
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.ci
 
 client = define_client(TOOLS, own_namespace="channels", alerts=ALERTS)
 

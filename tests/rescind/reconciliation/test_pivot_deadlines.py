@@ -16,7 +16,7 @@ from tests.rescind.reconciliation.test_pivot import decide
 from tests.rescind.saga.scripted import get_outcome
 from tests.rescind.sagas import until, until_called
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.ci
 
 
 async def pass_gate(world: str, call: str) -> str:

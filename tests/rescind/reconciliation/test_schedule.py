@@ -12,7 +12,7 @@ from tests.rescind.recovery.staged import open_stage
 from tests.rescind.sagas import eventually
 from tests.rescind.toy_world import World
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.ci
 
 ALWAYS = ["fail"] * 9999
 

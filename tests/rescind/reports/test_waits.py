@@ -23,7 +23,7 @@ from tests.rescind.recovery.deployment import Deployment, wait_for_outcome
 from tests.rescind.recovery.staged import INSTANT
 from tests.rescind.sagas import Handle, until
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.ci
 
 BUSY = "busy"
 LONG_CALL_ENDS = asyncio.Event()

@@ -25,8 +25,6 @@ from tests.rescind.sql.test_functions import Base, Ticket, raise_sqlstate
 from tests.support.django_databases import use_django_databases
 from tests.support.postgres_cluster import DurablePostgres
 
-pytestmark = pytest.mark.release
-
 REVOKE = "revoke execute on function pg_control_system from public"
 GRANT = "grant execute on function pg_control_system to public"
 

@@ -23,8 +23,6 @@ from tests.rescind.encryption.vault import make_keys
 from tests.rescind.testing.graded_notes import GRADED_NOTE, GradedNote, PutGradedNote
 from tests.rescind.testing.notes import PUT_NOTE, Notes, PutNote
 
-pytestmark = pytest.mark.release
-
 
 class OnlySeen:
     """The names of the folder's files."""

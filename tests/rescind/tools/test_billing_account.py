@@ -14,8 +14,6 @@ from rescind.tools.stripe import CREATE_INVOICE, CreateInvoice
 from tests.rescind.tools.fake_providers import FakeProviders
 from tests.support.app import ConnectApp
 
-pytestmark = pytest.mark.release
-
 
 @activity.defn
 async def replace_key(key: str) -> None:

@@ -31,8 +31,6 @@ from tests.support.faults import servers
 if TYPE_CHECKING:
     from mypy_boto3_ecs.client import ECSClient
 
-pytestmark = pytest.mark.release
-
 
 @pytest.fixture
 def ecs(moto_url: str, aws: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[ECSClient]:

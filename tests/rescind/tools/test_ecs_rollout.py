@@ -26,9 +26,6 @@ from tests.rescind.tools.attempts import AttemptRunner
 from tests.rescind.tools.aws_stubs import serve_fake_aws
 from tests.rescind.tools.ecs_stub import EcsStub
 
-pytestmark = pytest.mark.release
-
-
 ONE_POLL_SECONDS = 30
 """An attempt of this length reads the deployment's status only once, because the fixture reserves all of it."""
 

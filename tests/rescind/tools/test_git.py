@@ -32,8 +32,6 @@ from tests.rescind.tools.attempts import ATTEMPT_SECONDS, AttemptRunner
 from tests.support.faults import Fault
 from tests.support.faults.git import GitFaults
 
-pytestmark = pytest.mark.release
-
 CLEAN = {
     "PATH": os.environ["PATH"],
     "LC_ALL": "C",

@@ -31,8 +31,6 @@ from tests.rescind.tools.postgres_fixtures import ALIAS, GATE, closed_gate, run,
 from tests.support.faults import Fault
 from tests.support.faults.postgres import PostgresFaults
 
-pytestmark = pytest.mark.release
-
 RENAME = RenameTable(database="app", table="orders", to="purchases")
 COLUMN = AddColumn(
     database="app", table="orders", column="note", type="varchar(20)", default="none", nullable=False

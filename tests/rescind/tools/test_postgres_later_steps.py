@@ -17,8 +17,6 @@ from tests.rescind.namespaces import new_namespace
 from tests.rescind.tools.postgres_fixtures import run, snapshot
 from tests.rescind.tools.postgres_migrations import apply, apply_with_approval
 
-pytestmark = pytest.mark.release
-
 SEED = "INSERT INTO orders VALUES (9, 'seed') ON CONFLICT DO NOTHING", "DELETE FROM orders WHERE id = 9"
 TEA = "UPDATE orders SET item = 'x' WHERE id = 1", "UPDATE orders SET item = 'tea' WHERE id = 1"
 MILK = "UPDATE orders SET item = 'x' WHERE id = 2", "UPDATE orders SET item = 'milk' WHERE id = 2"

@@ -11,8 +11,6 @@ from tests.rescind.tools.postgres_fixtures import run, snapshot
 from tests.rescind.tools.postgres_migrations import apply, dump_rows
 from tests.rescind.tools.test_postgres import added, adding, renamed, renaming
 
-pytestmark = pytest.mark.release
-
 CENTS = "UPDATE price SET amount = amount * 100", "UPDATE price SET amount = amount / 100"
 KEYLESS = "DELETE FROM log WHERE line = 'a'", "INSERT INTO log VALUES ('a')"
 TABLE = "CREATE TABLE t (id serial PRIMARY KEY); INSERT INTO t DEFAULT VALUES", "DROP TABLE t"

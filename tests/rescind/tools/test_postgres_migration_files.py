@@ -11,8 +11,6 @@ from rescind.tools.postgres.migration import Migrate, migrate_back
 from tests.rescind.tools.postgres_fixtures import run, snapshot
 from tests.rescind.tools.postgres_migrations import apply
 
-pytestmark = pytest.mark.release
-
 UP, DOWN = "CREATE TABLE book (id int)", "DROP TABLE IF EXISTS book"
 DBMATE = f"-- migrate:up\n{UP};\n\n-- migrate:down\n{DOWN};\n"
 GOOSE = f"-- +goose Up\n-- +goose StatementBegin\n{UP};\n-- +goose StatementEnd\n-- +goose Down\n{DOWN};"

@@ -10,8 +10,6 @@ from rescind.tools.postgres.migration import migrate, migrate_back
 from tests.rescind.tools.postgres_fixtures import GATE, closed_gate, run, wait_for_sessions
 from tests.rescind.tools.test_postgres_migration import call, receipt
 
-pytestmark = pytest.mark.release
-
 THEIRS = """
 CREATE SCHEMA other; CREATE TYPE other.mood AS ENUM ('new'); CREATE DOMAIN other.size int;
 CREATE TABLE other.things (id serial, note text); COMMENT ON TABLE other.things IS 'old';

@@ -16,8 +16,6 @@ from tests.compat.released.compare import load_snapshot
 from tests.rescind.tools.postgres_fixtures import run, snapshot
 from tests.rescind.tools.postgres_migrations import apply, apply_with_approval, make_call
 
-pytestmark = pytest.mark.release
-
 CREATE = "CREATE TABLE a (id int)", "DROP TABLE a"
 COLUMN = AddColumn(database="app", table="orders", column="note", type="text")
 

@@ -1,4 +1,4 @@
-"""One call, lookup and undo of each tool whose own tests are release checks."""
+"""One call, lookup and undo of each tool."""
 
 import inspect
 import json

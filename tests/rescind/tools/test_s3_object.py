@@ -29,7 +29,6 @@ from tests.support.faults.providers import S3
 if TYPE_CHECKING:
     from mypy_boto3_s3.client import S3Client
 
-pytestmark = pytest.mark.release
 
 KEY = "conf/app settings.json"
 OLD: dict[str, Any] = {

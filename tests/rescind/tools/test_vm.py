@@ -29,8 +29,6 @@ from tests.support.faults.http_proxy import Dialect, HttpFaults
 from tests.support.faults.http_wire import Answer
 from tests.support.machines import an_image
 
-pytestmark = pytest.mark.release
-
 if TYPE_CHECKING:
     from mypy_boto3_ec2.client import EC2Client
 

@@ -14,7 +14,7 @@ from tests.rescind.sagas import Sagas, eventually, until
 from tests.rescind.toy_workflows import MakeThings, Plan
 from tests.rescind.toy_world import World
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.ci
 
 task_queue = define_task_queue(workflows=[MakeThings], max_cached_workflows=0)
 

@@ -10,7 +10,7 @@ from rescind.evidence import NothingHappened, Refused
 from tests.docs.pages import find_blocks
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.ci
 
 
 class CardDeclined(Exception):

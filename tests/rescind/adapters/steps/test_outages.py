@@ -12,7 +12,7 @@ from rescind._core.reports._waits import WaitKind
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga, retries
 from tests.rescind.sagas import until
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.ci
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from tests.rescind.agents.scenarios import DONE, make, note
 from tests.rescind.sagas import Sagas, get_undone_things
 from tests.rescind.toy_world import World
 
-pytestmark = [pytest.mark.release, run_on("langgraph")]
+pytestmark = run_on("langgraph")
 
 
 @pytest.mark.parametrize("worker", [0], indirect=True)

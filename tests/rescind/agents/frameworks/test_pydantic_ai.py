@@ -15,7 +15,7 @@ from tests.rescind.approvals.conftest import People
 from tests.rescind.sagas import Sagas, eventually
 from tests.rescind.toy_world import World
 
-pytestmark = [pytest.mark.release, run_on("pydantic-ai")]
+pytestmark = run_on("pydantic-ai")
 
 
 async def test_calls_that_can_not_be_read(model: Scripted, world: World, sagas: Sagas) -> None:

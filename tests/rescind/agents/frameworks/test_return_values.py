@@ -17,8 +17,6 @@ from tests.rescind.agents.scenarios import GIVE_UP
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_world import World
 
-pytestmark = pytest.mark.release
-
 PNG = b"\x89PNG" + bytes(range(256)) * 40  # larger than the limit on text
 PNG_URL = f"data:image/png;base64,{b64encode(PNG).decode()}"
 SECRET, PRIVATE = "sk-12345678", "for the application"

@@ -31,7 +31,7 @@ from tests.rescind.conftest import NewWorker
 from tests.rescind.sagas import Sagas
 from tests.rescind.toy_world import World
 
-pytestmark = [pytest.mark.release, run_on(*THIRD_PARTY)]
+pytestmark = run_on(*THIRD_PARTY)
 
 Hook = Callable[[str], Awaitable[None]]
 

@@ -54,8 +54,6 @@ from tests.rescind.mcp.backend.notes import (
 )
 from tests.rescind.mcp.backend.support import find_backend_processes, wait_until
 
-pytestmark = pytest.mark.release
-
 
 @dataclass
 class Clients:

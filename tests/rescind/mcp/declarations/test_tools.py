@@ -21,8 +21,6 @@ from tests.rescind.mcp.declarations.support import Connection, get_failure, open
 from tests.rescind.mcp.proxies import connect
 from tests.rescind.tools.clocks import pause_loop_clock
 
-pytestmark = pytest.mark.release
-
 NO_APPLIED = ("    applied: $after.name == request.name\n", "")
 EXISTS = (
     "    find:",
