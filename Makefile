@@ -9,15 +9,18 @@ PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check 
 PYTHON ?=
 unexport PYTHONHOME PYTHONPATH PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo up down world test test-ci release-check test-all soak mutants collect test-servers check lint mypy pyright docs venv servers compose-temporal
+.PHONY: help demo up down world test test-ci release-check trials test-all soak mutants collect test-servers check lint mypy pyright docs venv servers compose-temporal
 
-# A folder below tests/, such as rescind/recovery. It limits test-ci, test-all, release-check and soak.
+# A folder below tests/, such as rescind/recovery. It limits test-ci, test-all, release-check, trials and soak.
 AREA ?=
 # Exit code 5 means that the folder has no test of the tier.
 IN_AREA = tests/$(AREA) $(if $(AREA),|| [ $$? = 5 ])
 # Each process has its own servers and often waits for them, so there are more processes than cores.
 # tests/support/schedule.py gives the heavy files to only two of them.
 PROCESSES ?= 4
+# RESCIND_SEED repeats an earlier run.
+WITH_NEW_SEED = export RESCIND_SEED=$${RESCIND_SEED:-$$($(BIN)/python -c 'import secrets; print(secrets.randbelow(10**8) + 1)')}; \
+  echo "RESCIND_SEED=$$RESCIND_SEED";
 # Every run leaves the outcome and duration of each test in its own file.
 PYTEST = $(BIN)/python -m pytest --numprocesses $(PROCESSES) --dist loadfile --durations 10 \
   --junitxml build/test-results/$@-$(START_TIME).xml
@@ -41,7 +44,8 @@ help:
 	@echo "make world          list the state of the fake services: branches, buckets, tables, containers, messages"
 	@echo "make test           test the main paths of the ledger and the engine, recent histories and the example workflows"
 	@echo "make test-ci        run the tests that CI adds to these"
-	@echo "make release-check  run or continue the release check; AREA=rescind/recovery selects a folder below tests/"
+	@echo "make release-check  run the release check; AREA=rescind/recovery selects a folder below tests/"
+	@echo "make trials         run the models, the searches, the whole trials and their controls on a new seed; also by AREA"
 	@echo "make test-all       run test-ci and release-check together"
 	@echo "make soak           run every test at full size, with the growth tests and the tests of the oracles"
 	@echo "make mutants        plant one-line faults in the engine, and check that make test finds each"
@@ -73,17 +77,19 @@ test: test-servers
 test-ci: test-servers
 	@$(PYTEST) --tier ci $(IN_AREA)
 
-# Like mutants, this omits what has passed on the same source. Delete build/passed to start over on a new seed.
 release-check: test-servers
-	@$(PYTEST) -p tests.support.passed --tier release $(IN_AREA)
+	@$(PYTEST) --tier release $(IN_AREA)
+
+trials: test-servers
+	@$(WITH_NEW_SEED) $(PYTEST) --tier trial $(IN_AREA)
 
 test-all: test-servers
 	@$(PYTEST) --tier ci --tier release $(IN_AREA)
 
-# This runs all four tiers. The full sizes saturate the machine, so they run one at a time.
+# This runs all five tiers. The full sizes saturate the machine, so they run one at a time.
 soak: PROCESSES = 0
 soak: test-servers
-	@RESCIND_SOAK=1 $(PYTEST) --timeout=3600 tests/$(AREA)
+	@$(WITH_NEW_SEED) RESCIND_SOAK=1 $(PYTEST) --timeout=3600 tests/$(AREA)
 
 mutants: test-servers
 	@$(BIN)/python -m tests.mutants

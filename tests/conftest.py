@@ -46,7 +46,12 @@ __all__ = [
 gc.set_threshold(20_000)  # the default collects after every 700 allocations
 read_once()
 shorten_waits()
-settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile(
+    "untimed",
+    deadline=None,
+    suppress_health_check=[HealthCheck.too_slow],
+    derandomize=not os.environ.get("RESCIND_SEED"),
+)
 settings.load_profile("untimed")
 # Hypothesis mixes in the literals of whichever project modules are loaded, so a seed alone would not fix the examples.
 providers._get_local_constants = lambda: providers._local_constants

@@ -16,7 +16,6 @@ from xml.etree import ElementTree
 import pytest
 
 from tests.mutants import ROOT, Mutant, load_mutants
-from tests.support.passed import PassedTests
 
 NOT_COPIED = shutil.ignore_patterns(".git", ".venv", ".rescind", ".*_cache", ".hypothesis", "build", "dist")
 WHOLE_TIER = ("--numprocesses", "4", "--dist", "loadfile")
@@ -49,37 +48,25 @@ def find_failing_test(mutant: Mutant | None, arguments: Sequence[str]) -> str | 
         raise NoVerdict(f"pytest {' '.join(arguments)} gave no verdict:\n{result.stdout}{result.stderr}")
 
 
-def check_mutants(mutants: Sequence[Mutant], *, should_continue: bool) -> bool:
+def check_mutants(mutants: Sequence[Mutant]) -> bool:
     """Print a verdict for each fault, and return whether all were found."""
-    records = PassedTests(ROOT)
-    earlier = records.read() if should_continue else ()
-    ids = {mutant: f"{mutant.found_by}::{mutant.path, mutant.old, mutant.new}" for mutant in mutants}
-    remaining = [mutant for mutant in mutants if ids[mutant] not in earlier]
-    hints = sorted({mutant.found_by for mutant in remaining})
-    if hints and (test := find_failing_test(None, [*WHOLE_TIER, *(hints if all(hints) else ())])):
+    hints = sorted({mutant.found_by for mutant in mutants})
+    if test := find_failing_test(None, [*WHOLE_TIER, *(hints if all(hints) else ())]):
         raise NoVerdict(f"{test} fails without a fault. Fix it first.")
     survivors = 0
-    for mutant in remaining:
+    for mutant in mutants:
         test = mutant.found_by and find_failing_test(mutant, [mutant.found_by])
-        if test:
-            records.record(ids[mutant])
-        else:
-            test = find_failing_test(mutant, WHOLE_TIER)
+        test = test or find_failing_test(mutant, WHOLE_TIER)
         survivors += not test
         verdict = f"found by {test}" if test else f"SURVIVED. {mutant.consequence}"
         print(f"{mutant.name}: {verdict}", flush=True)  # noqa: T201  (the command's output)
-    print(  # noqa: T201  (likewise)
-        f"The fast tier found {len(mutants) - survivors} of {len(mutants)} faults on source state {records.state}, "
-        f"{len(mutants) - len(remaining)} of them in earlier runs."
-    )
+    print(f"The fast tier found {len(mutants) - survivors} of {len(mutants)} faults.")  # noqa: T201  (likewise)
     return not survivors
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.mutants", description=__doc__)
-    parser.add_argument(
-        "names", nargs="*", help="the faults to plant; by default all that were not yet found"
-    )
+    parser.add_argument("names", nargs="*", help="the faults to plant; by default all")
     parser.add_argument(
         "--file", type=Path, action="append", default=[], help="read the faults from this file"
     )
@@ -91,7 +78,7 @@ def main() -> int:
     try:
         for mutant in chosen:
             mutant.mutate()
-        return 0 if check_mutants(chosen, should_continue=not options.names) else 1
+        return 0 if check_mutants(chosen) else 1
     except (NoVerdict, ValueError) as error:
         parser.exit(2, f"{error}\n")
 

@@ -21,7 +21,7 @@ DURATIONS = Path(__file__).parents[1] / "durations.json"
 HEAVY_SECONDS = 240
 """A file that takes this long is a trial, which runs many sagas at a time on several processes of its own."""
 MAX_HEAVY_FILES = 2
-_TIERS_OF_TARGETS = {"test": "fast", "test-ci": "ci", "release-check": "release"}
+_TIERS_OF_TARGETS = {"test": "fast", "test-ci": "ci", "release-check": "release", "trials": "trial"}
 
 
 class Scheduler(LoadFileScheduling):

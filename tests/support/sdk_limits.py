@@ -1,9 +1,9 @@
-"""Raises Temporal's two limits on a workflow task for the release tier, whose trials keep the machine busy.
+"""Raises Temporal's two limits on a workflow task for the tiers after CI, which keep the machine busy.
 
 | Limit | Default | Raised | Where it is raised |
 |---|---|---|---|
-| The SDK's deadlock check | 2 s | 60 s | In a release test and in the programs that it starts |
-| A workflow task's timeout | 10 s | 30 s | On the shared server of a run that has release tests |
+| The SDK's deadlock check | 2 s | 60 s | In such a test and in the programs that it starts |
+| A workflow task's timeout | 10 s | 30 s | On the shared server of a run that has such tests |
 
 `make test` and `make test-ci` keep the defaults, so they still notice a change that makes workflow tasks slow. So does
 the chaos trial, which has its own server and the marker `default_sdk_limits`. The few earlier tests that cannot

@@ -1,7 +1,9 @@
-"""Selects tests by tier: `pytest --tier fast`, `ci`, `release` or `soak`. Without the option, every tier runs.
+"""Selects tests by tier: `pytest --tier fast`, `ci`, `release`, `trial` or `soak`. By default, every tier runs.
 
 A test is in the fast tier unless it has the marker of a later one. A marker can be put on a parameter, a test, a
 module, or a folder as the `pytestmark` of its `conftest.py`. If several apply, the later tier wins.
+
+Of a release test with the marker `one_case`, only the first case stays in the release check. The others are trials.
 """
 
 import importlib
@@ -11,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-TIERS = ("fast", "ci", "release", "soak")
-_MODULE_MARKER = re.compile(r"^pytestmark = [\[\s]*pytest\.mark\.(ci|release|soak)\b", re.MULTILINE)
+TIERS = ("fast", "ci", "release", "trial", "soak")
+_MODULE_MARKER = re.compile(r"^pytestmark = [\[\s]*pytest\.mark\.(ci|release|trial|soak)\b", re.MULTILINE)
 
 
 def get_tier(node: pytest.Item) -> str:
@@ -21,8 +23,8 @@ def get_tier(node: pytest.Item) -> str:
 
 
 def is_release_or_later(node: pytest.Item) -> bool:
-    """Return whether a test is in one of the two tiers that CI does not run."""
-    return get_tier(node) in ("release", "soak")
+    """Return whether a test is in one of the tiers that CI does not run."""
+    return TIERS.index(get_tier(node)) >= TIERS.index("release")
 
 
 def get_selected_tiers(config: pytest.Config) -> list[str]:
@@ -58,7 +60,19 @@ def pytest_collect_directory(
     return folder
 
 
+def _move_further_cases_to_trials(items: list[pytest.Item]) -> None:
+    tests_with_a_case: set[str] = set()
+    for item in items:
+        if get_tier(item) == "release" and item.get_closest_marker("one_case"):
+            test = item.nodeid.partition("[")[0]
+            if test in tests_with_a_case:
+                item.add_marker(pytest.mark.trial)
+            tests_with_a_case.add(test)
+
+
+@pytest.hookimpl(tryfirst=True)  # before `-k` deselects a first case
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    _move_further_cases_to_trials(items)
     tiers = get_selected_tiers(config)
     config.hook.pytest_deselected(items=[item for item in items if get_tier(item) not in tiers])
     items[:] = [item for item in items if get_tier(item) in tiers]

@@ -1,6 +1,6 @@
 """The protocol, locks and approvals under random interleavings.
 
-`RESCIND_FUZZ_SAGAS` sets the number of sagas, and `RESCIND_FUZZ_SEED` selects others. `make soak` runs 120 per case.
+`RESCIND_FUZZ_SAGAS` sets the number of sagas, and `RESCIND_SEED` selects others. `make soak` runs 120 per case.
 """
 
 import os
@@ -13,7 +13,7 @@ from tests.rescind.ledger.fuzz.gates import fuzz_gates
 from tests.rescind.ledger.fuzz.locks import fuzz_locks
 
 SAGAS = int(os.environ.get("RESCIND_FUZZ_SAGAS", "120"))
-SEED = int(os.environ.get("RESCIND_FUZZ_SEED", "1"))
+SEED = int(os.environ.get("RESCIND_SEED", "1"))
 
 pytestmark = [pytest.mark.ci, pytest.mark.timeout(240 + SAGAS)]
 sizes = pytest.mark.parametrize(
