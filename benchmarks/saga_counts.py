@@ -1,7 +1,7 @@
 """Count what a saga of five steps costs: `python -m benchmarks.saga_counts [--against REVISION] [--record]`.
 
 Unlike times, the counts hardly depend on the machine or its load. They cover the worker, its client and its ledger
-calls, but neither its periodic checks nor the sweep that follows a commit. A release check compares them with
+calls, but neither its periodic checks nor the sweep that follows a commit. `make trials` compares them with
 `counts.json`. SQL instructions need valgrind.
 """
 

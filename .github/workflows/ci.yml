@@ -50,7 +50,7 @@ jobs:
           name: test-results
           path: build/test-results
 
-  # Only this job pulls the third-party images. The release check builds stand-ins for them.
+  # Only this job pulls the third-party images. The trial of Compose builds stand-ins for them.
   compose:
     runs-on: ubuntu-24.04
     timeout-minutes: 30

@@ -11,6 +11,27 @@ permissions:
   contents: read
 
 jobs:
+  release-check:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
+      - run: sudo systemctl stop docker.socket docker && sudo ip link delete docker0
+      - run: sudo env "PATH=$PATH" .ci/release-check
+      - if: ${{ !cancelled() }}
+        uses: actions/upload-artifact@v7
+        with:
+          name: test-results
+          path: build/test-results
+
   # The list comes from the files, so a new folder of tests cannot be forgotten.
   list-areas:
     runs-on: ubuntu-24.04
@@ -29,7 +50,7 @@ jobs:
           echo "areas=$areas" >>"$GITHUB_OUTPUT"
 
   # The weekly run has the full sizes, and every run has the planted faults. Both scripts draw a new seed, and print it.
-  check:
+  trials:
     needs: list-areas
     runs-on: ubuntu-24.04
     timeout-minutes: 360
@@ -53,7 +74,7 @@ jobs:
       # The Docker and file ownership tests need root, and a skipped test fails the run.
       - run: sudo env "PATH=$PATH" ".ci/$SCRIPT" "AREA=$AREA"
         env:
-          SCRIPT: ${{ (github.event_name == 'schedule' || matrix.area == 'mutants') && 'soak' || 'release-check' }}
+          SCRIPT: ${{ (github.event_name == 'schedule' || matrix.area == 'mutants') && 'soak' || 'trials' }}
           AREA: ${{ matrix.area }}
       - if: ${{ !cancelled() }}
         uses: actions/upload-artifact@v7
@@ -85,9 +106,9 @@ jobs:
           apprise boto3 botocore s3transfer docker httpx stripe SQLAlchemy
       - run: .venv/bin/python -m pip list
       - run: make --keep-going test test-ci
-      # Most tests of the frameworks and of the alert channels are release checks.
+      # Further tests of the frameworks and of the alert channels are in the later tiers.
       - if: ${{ !cancelled() }}
-        run: make release-check AREA=rescind/agents
+        run: make release-check trials AREA=rescind/agents
       - if: ${{ !cancelled() }}
         run: make release-check AREA=rescind/alerts
       - if: ${{ !cancelled() }}

@@ -48,6 +48,7 @@ def servers():
         yield
 
 
+@pytest.mark.trial
 @pytest.mark.usefixtures("servers")
 def test_no_count_has_risen():
     titles = list(CASES)

@@ -30,12 +30,14 @@ def restored_process():
     logging.disable(logging.NOTSET)
 
 
+@pytest.mark.trial
 def test_no_wait_costs_more_than_its_limit():
     figures = measure_tree(CHECKOUT)
     assert figures["Idle worker"] > 0, "the server's counter was not read"
     assert {title: figures[title] for title, limit in DAILY_ACTIONS.items() if figures[title] > limit} == {}
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("crowd", [300, pytest.param(3000, marks=pytest.mark.soak)])
 def test_terminated_saga_is_undone_within_two_sweeps_beside_waiting_ones(crowd):
     assert measure_tree(CHECKOUT, crowd=crowd)["Sweeps begun until the undo"] <= 2

@@ -46,7 +46,7 @@ __all__ = [
     "test_walkthrough_prints_documented_output_and_changes_the_systems",
 ]
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.trial, pytest.mark.timeout(3600)]
 
 MANUAL = (ROOT / "docs/deployment.md").read_text()
 PAGER = "pager@example.com"

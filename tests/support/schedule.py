@@ -60,7 +60,7 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log) -> Scheduler | None:
 
 
 def read_durations(results: Iterable[Path]) -> dict[str, dict[str, int]]:
-    """Sum each test's latest time by tier and file. A continued run has some tests of a file in each result."""
+    """Sum each test's latest time by tier and file."""
     latest: dict[tuple[str, str, str], float] = {}
     for result in sorted(results):  # a name is the target and its start time
         tier = _TIERS_OF_TARGETS.get(result.stem.rpartition("-")[0])

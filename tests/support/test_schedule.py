@@ -42,7 +42,7 @@ def test_heavy_files_run_on_two_processes_and_each_process_takes_the_longest_fir
     assert all(order == sorted(order, key=seconds.get, reverse=True) for order in orders)
 
 
-def test_duration_of_a_file_counts_each_test_of_a_continued_run_once(tmp_path):
+def test_duration_of_a_file_counts_each_test_of_several_runs_once(tmp_path):
     for started, times in enumerate([{"first": 10, "failed": 240}, {"failed": 5}]):
         cases = "".join(
             f'<testcase classname="tests.test_a" name="{n}" time="{t}"/>' for n, t in times.items()

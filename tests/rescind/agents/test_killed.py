@@ -115,6 +115,7 @@ async def test_on_the_way(worker: Mortal, model: Scripted, sagas: Sagas) -> None
     assert dict(world.makes) == dict.fromkeys("abcde", 1)
 
 
+@pytest.mark.trial
 async def test_on_the_way_back(worker: Mortal, model: Scripted, sagas: Sagas) -> None:
     """While all is taken back: nothing is left, and the model is not asked again."""
     world = deadly(worker, "after unmake b")

@@ -85,7 +85,7 @@ async def test_saga_that_no_worker_picks_up_exits_4_and_is_said_to_have_started(
     assert f"{workflow_id} was started, but no worker picked it up" in ran.err
 
 
-@pytest.mark.release
+@pytest.mark.trial
 async def test_killed_worker_is_reported_and_saga_ends_with_the_next(
     unattended: Program, workflow_id: str, client: Client
 ) -> None:

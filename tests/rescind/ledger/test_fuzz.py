@@ -17,7 +17,7 @@ SEED = int(os.environ.get("RESCIND_SEED", "1"))
 
 pytestmark = [pytest.mark.ci, pytest.mark.timeout(240 + SAGAS)]
 sizes = pytest.mark.parametrize(
-    "sagas", [12, pytest.param(SAGAS, marks=pytest.mark.release)], ids=["few", "many"]
+    "sagas", [12, pytest.param(SAGAS, marks=pytest.mark.trial)], ids=["few", "many"]
 )
 
 

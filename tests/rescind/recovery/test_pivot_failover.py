@@ -160,7 +160,9 @@ async def run_few_at_a_time(jobs: list[Callable[[], Awaitable[None]]]) -> None:
         await asyncio.gather(*(job() for job in jobs[start : start + 4]))
 
 
-@pytest.fixture(scope="module", params=["", KEYS], ids=["plain", "encrypted"])
+@pytest.fixture(
+    scope="module", params=["", pytest.param(KEYS, marks=pytest.mark.trial)], ids=["plain", "encrypted"]
+)
 async def orders(stack_environment: dict[str, str], request: Any) -> AsyncIterator[Orders]:
     """The sagas by decision, standby and ending, after the repair and a sweep."""
     address = stack_environment["TEMPORAL_ADDRESS"]
@@ -197,6 +199,7 @@ async def orders(stack_environment: dict[str, str], request: Any) -> AsyncIterat
             assert (await desk.ledger.verify()).differences == []
 
 
+@pytest.mark.one_case
 @pytest.mark.parametrize("ending", ["running", "failed", "terminated"])
 @pytest.mark.parametrize("standby", STANDBYS)
 async def test_lost_announcement_never_leads_to_a_refund(orders: Orders, standby: str, ending: str) -> None:
@@ -272,6 +275,7 @@ async def test_partial_pivot_does_not_pass_for_a_success(orders: Orders, standby
     assert ("passed" in order.world.log, order.world.makes["ship"]) == (False, 1)
 
 
+@pytest.mark.one_case
 @pytest.mark.parametrize("sequel", SEQUELS)
 @pytest.mark.parametrize("standby", STANDBYS)
 @pytest.mark.parametrize("decision", DECISIONS)

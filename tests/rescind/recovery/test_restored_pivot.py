@@ -28,6 +28,7 @@ pytestmark = [pytest.mark.release, pytest.mark.timeout(400)]
 ENDINGS = {"commit": [COMMIT], "fail": [FAIL], "declined": [firm_step("bill"), COMMIT], "terminate": []}
 
 
+@pytest.mark.one_case
 @pytest.mark.parametrize("is_resynced", [True, False])
 @pytest.mark.parametrize("ending", ENDINGS)
 async def test_saga_goes_forward_or_alerts(site: Site, world: World, ending: str, is_resynced: bool) -> None:

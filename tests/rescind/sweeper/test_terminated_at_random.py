@@ -16,7 +16,7 @@ from tests.rescind.sagas import Handle, Sagas, until
 from tests.rescind.toy_workflows import MakeThings, MakeTogether, Plan
 from tests.rescind.toy_world import WORLDS, World
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.trial
 
 task_queue = define_task_queue(workflows=[MakeThings, MakeTogether])
 

@@ -66,6 +66,7 @@ def check(check_rescind_saga):
     return run
 
 
+@pytest.mark.one_case
 @pytest.mark.parametrize("mistake", BROKEN)
 async def test_broken_saga_fails_with_expected_verdict_and_effect(check, mistake):
     """The run with the fault that exposes the mistake fails, and shows the wrong effect."""
@@ -75,6 +76,7 @@ async def test_broken_saga_fails_with_expected_verdict_and_effect(check, mistake
     assert any(effect in left.what for point in report.wrong for left in point.left), str(report)
 
 
+@pytest.mark.one_case
 @pytest.mark.parametrize("shape", CORRECT)
 async def test_correct_saga_passes_without_alerts(check, shape):
     """Every run passes without an alert."""

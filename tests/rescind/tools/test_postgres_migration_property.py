@@ -13,7 +13,7 @@ from rescind.tools.postgres.migration import migrate_back
 from tests.rescind.tools.postgres_fixtures import run, snapshot
 from tests.rescind.tools.postgres_migrations import SHOP, apply_with_approval, dump_rows
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.trial
 
 COLUMNS = [("client", "name"), ("client", "phone"), ("event", "kind"), ("tag", "label")]
 SENTINEL = "@-@"

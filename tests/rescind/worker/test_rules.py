@@ -34,7 +34,7 @@ async def keep_notice(runtime, _step, text):
     runtime.notices.append(text.key.partition("-")[0])
 
 
-@pytest.fixture(scope="module", params=["plain", pytest.param("encrypted", marks=pytest.mark.release)])
+@pytest.fixture(scope="module", params=["plain", pytest.param("encrypted", marks=pytest.mark.trial)])
 async def new_script(stack_environment, request):
     """Scripts alter the journal's times, so they have a database of their own. SQL cannot read encrypted values."""
     admin_dsn, dsn = install_ledger(stack_environment)

@@ -4,7 +4,7 @@ The programs run against an HTTP provider, while a proxy applies each of six fau
 case runs as a hand-written saga, on the last release and on the current code. docs/reports/application-trial.md has the
 rules and the figures.
 
-CI runs the cases that once found a fault and a sample of the others, which `RESCIND_SEED` selects. The release check
+CI runs the cases that once found a fault and a sample of the others, which `RESCIND_SEED` selects. `make trials`
 runs all of them on the current code, and compares only those that alerted or did not end as their story does. `make
 soak` compares all of them. This command runs all cases of one program. It prints the verdicts, and a folder with the
 workers' logs and `runs.txt`, which lists each run's requests and alerts:

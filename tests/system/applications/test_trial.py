@@ -68,7 +68,7 @@ def draw_sample(cases: list[Case]) -> list[Case]:
     scope="module",
     params=[
         pytest.param(draw_sample, id="sample"),
-        pytest.param(list, id="whole", marks=pytest.mark.release),
+        pytest.param(list, id="whole", marks=pytest.mark.trial),
     ],
 )
 async def comparisons(request, servers, tmp_path_factory) -> list[Comparison]:
@@ -167,7 +167,7 @@ def test_alert_names_a_declaration_where_the_hand_written_saga_is_right(
     )
 
 
-@pytest.mark.release
+@pytest.mark.trial
 @pytest.mark.control
 async def test_trial_finds_the_faults_of_0_6(servers, tmp_path) -> None:
     """This control shows that the trial can fail."""

@@ -70,6 +70,7 @@ class Imap(socketserver.StreamRequestHandler):
         self.wfile.write(f"{line}\r\n".encode())
 
 
+@pytest.mark.trial
 @pytest.mark.timeout(600)
 def test_certifying_mail_server_via_imap_matches_stored_report(
     stack_environment: dict[str, str], tmp_path: Path
@@ -93,6 +94,7 @@ def test_certifying_mail_server_via_imap_matches_stored_report(
     assert but_for_its_place(made) == but_for_its_place(KEPT["email.send"])
 
 
+@pytest.mark.one_case
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("what", ["stripe", "git", "s3.create_bucket", "ecs", "ec2"])
 def test_certifying_account_matches_report_and_keeps_other_resources(

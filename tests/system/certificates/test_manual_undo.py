@@ -231,6 +231,7 @@ async def read_without_bookkeeping(case: Case) -> Any:
     return snapshot["services"] if case.provider == "ecs" else snapshot
 
 
+@pytest.mark.one_case
 @pytest.mark.parametrize(
     ("name", "variant", "is_plan", "moment"),
     [
@@ -267,6 +268,7 @@ async def test_tool_undone_by_hand_changes_nothing_more_and_closes(
         assert await read_without_bookkeeping(case) == restored
 
 
+@pytest.mark.one_case
 @pytest.mark.parametrize("moment", MOMENTS[:2])
 @pytest.mark.parametrize("kind", KINDS)
 async def test_payment_refunded_by_hand_is_refunded_once(client: Client, kind: str, moment: str) -> None:

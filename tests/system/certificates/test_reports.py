@@ -27,6 +27,7 @@ async def made(stack_environment: dict[str, str]) -> dict[str, Certificate]:
     return {each.file_name: each for each in await make(stack_environment)}
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("name", KEPT)
 async def test_fresh_conformance_report_matches_stored_report(
     name: str, made: dict[str, Certificate], stack_environment: dict[str, str]
@@ -37,6 +38,7 @@ async def test_fresh_conformance_report_matches_stored_report(
     assert made[name].as_json() == KEPT[name].as_json()
 
 
+@pytest.mark.trial
 async def test_nothing_is_missing(made: dict[str, Certificate]) -> None:
     """Every check has a certificate that is kept, and every tool of the catalogue has one."""
     assert made.keys() - KEPT.keys() == set()

@@ -62,6 +62,7 @@ def print_figures(trial: Trial, evidence: list[Evidence], capsys: pytest.Capture
         sys.stdout.write("".join(f"\n{name}: {dict(counts)}" for name, counts in figures.items()) + "\n")
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_overlapping_faults_leave_no_saga_wrong_hung_or_in_doubt(seed, tmp_path: Path, capsys) -> None:
     async with start_trial(draw_schedule(seed, SAGAS), "rescind", tmp_path) as trial:
@@ -89,6 +90,7 @@ async def test_overlapping_faults_leave_no_saga_wrong_hung_or_in_doubt(seed, tmp
 
 if IS_SOAK:  # not a skip, which CI counts as a failure
 
+    @pytest.mark.soak
     @pytest.mark.parametrize("seed", SEEDS)
     async def test_hand_written_saga_ends_every_workflow_under_the_same_faults(
         seed, tmp_path: Path, capsys
@@ -133,18 +135,26 @@ async def test_trial_finds_a_planted_fault_at_each_provider(tmp_path: Path) -> N
         ]
 
 
-@pytest.mark.control
-async def test_hand_written_saga_survives_lost_responses_but_not_a_termination(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("saga", "after_termination"),
+    [
+        ("rescind", Verdict.UNDONE),
+        pytest.param("by-hand", Verdict.UNREPORTED, marks=[pytest.mark.trial, pytest.mark.control]),
+    ],
+)
+async def test_both_sagas_survive_lost_responses_but_only_rescind_a_termination(
+    saga: str, after_termination: Verdict, tmp_path: Path
+) -> None:
     lost = Fault(loses="response")
     cases = [
         ({"write_fault": ("stock", lost)}, Verdict.COMMITTED),
         ({"write_fault": ("address", lost), "ending": "decline"}, Verdict.UNDONE),
         ({"write_fault": ("label", lost), "ending": "fail", "has_pivot": True}, Verdict.UNFINISHED),
         ({"write_fault": ("payment", lost), "interruption": "cancel"}, Verdict.UNDONE),
-        ({"write_fault": ("payment", lost), "interruption": "terminate"}, Verdict.UNREPORTED),
+        ({"write_fault": ("payment", lost), "interruption": "terminate"}, after_termination),
     ]
     orders = [Order(name_order(n), f"customer-{n}", **options) for n, (options, _) in enumerate(cases)]
-    async with start_trial(Schedule(orders, []), "by-hand", tmp_path) as trial:
+    async with start_trial(Schedule(orders, []), saga, tmp_path) as trial:
         evidence = await trial.run()
     assert trial.events["lost response"] == len(orders)
     assert list(map(judge, evidence)) == [verdict for _, verdict in cases]

@@ -11,7 +11,7 @@ killed. `judge.py` reads the provider's books, the model's transcript, the repor
 - a deferred email is sent once, unless its work was undone before the commit;
 - a clean rollback alerts nobody, and a run that has no reason to fail makes its calls and commits.
 
-CI runs 20 conversations, the release check 300 and `make soak` 1,000. The control finds each known fault of 0.6.0
+CI runs 20 conversations, `make trials` 300 and `make soak` 1,000. The control finds each known fault of 0.6.0
 within 100. A seed fixes the script but not the timing. This command repeats conversation `c000123`, and prints the
 folder that has its transcript and the workers' log:
 

@@ -83,7 +83,7 @@ def summarize(found: list[Evidence]) -> str:
     return "".join(f"\n{count:6} {name}" for name, count in figures.items())
 
 
-@pytest.fixture(scope="module", params=["sample", pytest.param("whole", marks=pytest.mark.release)])
+@pytest.fixture(scope="module", params=["sample", pytest.param("whole", marks=pytest.mark.trial)])
 async def found(request, servers, tmp_path_factory) -> list[Evidence]:
     conversations = KNOWN + draw(SEED, SAMPLE_SIZE) if request.param == "sample" else draw(SEED, SIZE)
     folder = tmp_path_factory.mktemp("conversations")
@@ -104,7 +104,7 @@ def test_email_was_deferred_and_a_worker_was_killed(found: list[Evidence]) -> No
     assert any(each.has_killed_worker for each in found) == (len(found) >= MIN_CONVERSATIONS_FOR_KILL)
 
 
-@pytest.mark.release
+@pytest.mark.trial
 @pytest.mark.control
 async def test_trial_finds_the_faults_of_0_6(servers, tmp_path) -> None:
     """This control shows that the trial can fail, in the smallest cases and in drawn ones."""

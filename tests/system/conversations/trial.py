@@ -34,7 +34,7 @@ from tests.system.harness import STALL_SECONDS, fetch_namespace_id
 MIN_CONVERSATIONS_FOR_KILL = 20
 _CONCURRENT_CONVERSATIONS = 12
 _CONVERSATIONS_PER_KILL = 100
-"""The kills alternate between the two workers, so the release check needs at least twice this number."""
+"""The kills alternate between the two workers, so the whole trial needs at least twice this number."""
 
 
 async def _wait_for_report(handle: Handle) -> SagaReport | None:

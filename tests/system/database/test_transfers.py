@@ -24,7 +24,7 @@ from tests.support.faults.script import Script
 from tests.system.database.transfers import ACCOUNTS, OPENING_BALANCE, SCHEMA, STEPS, Entry, Transfer
 from tests.system.harness import fetch_namespace_id, ignore_closed_workflow, wait_for_outcome
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.trial, pytest.mark.timeout(3600)]
 
 TRANSFERS = int(os.environ.get("RESCIND_TRANSFERS", "1000"))
 KILLS = 6

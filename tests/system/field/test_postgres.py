@@ -27,7 +27,7 @@ from tests.system.field.trial import (
     run_trial,
 )
 
-pytestmark = pytest.mark.timeout(3600)
+pytestmark = [pytest.mark.trial, pytest.mark.timeout(3600)]
 
 PREPARE = f"""
 with account as (insert into accounts values (%(user)s, 'free', 100)),

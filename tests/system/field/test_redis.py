@@ -30,7 +30,7 @@ from tests.system.field.trial import (
     select,
 )
 
-pytestmark = pytest.mark.timeout(3600)
+pytestmark = [pytest.mark.trial, pytest.mark.timeout(3600)]
 
 DELAY = timedelta(seconds=30)
 CONTROLS = ("queue_job_with_resends", "swap_plan_with_resends")

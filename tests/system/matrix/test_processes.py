@@ -64,6 +64,7 @@ def list_undo_attempts(view: SagaView) -> list[str]:
     return attempts
 
 
+@pytest.mark.one_case
 @pytest.mark.parametrize("fault", [Fault.HOLD, Fault.HANG_AFTER])
 async def test_killed_in_mid_unwind(stack_environment: dict[str, str], tmp_path: Path, fault: Fault) -> None:
     """A worker with another hash seed continues in reverse order, and the repeated undo does no harm."""
@@ -83,6 +84,7 @@ async def test_killed_in_mid_unwind(stack_environment: dict[str, str], tmp_path:
         assert difference(before, await take_snapshot(deployment)) == []
 
 
+@pytest.mark.trial
 async def test_killed_during_each_call_of_an_order(stack_environment: dict[str, str], tmp_path: Path) -> None:
     """Each call has taken effect. Only the mail has no lookup, so its order is undone and the mail is in doubt."""
     client, queue = await connect(stack_environment), f"orders-{uuid.uuid4()}"
@@ -122,6 +124,7 @@ async def test_killed_during_each_call_of_an_order(stack_environment: dict[str, 
             ) == expected
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(("tool", "step"), SUSPENDED)
 async def test_resumed_after_the_undo(
     tool: str, step: Step | None, stack_environment: dict[str, str], tmp_path: Path

@@ -17,7 +17,7 @@ timed out and retried. After recovery, it checks that:
 - no saga committed or made its next step while an effect that it needs was pending;
 - every workflow closed, and its result agrees with the provider and the ledger.
 
-The release check draws 1,000 sagas, and `make soak` 4,000. A saga costs about one CPU second. To split a long run, give
+`make trials` draws 1,000 sagas, and `make soak` 4,000. A saga costs about one CPU second. To split a long run, give
 each process `RESCIND_MODEL_SAGAS=500` and a `RESCIND_SEED` at least 500 apart. To repeat scenario `n123`, set
 `RESCIND_SEED=123 RESCIND_MODEL_SAGAS=1`.
 

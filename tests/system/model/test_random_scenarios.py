@@ -22,11 +22,11 @@ SAGAS_PER_ROUND = 200
 
 
 def list_rounds() -> list:
-    """CI plays a sample and the release check a long run, unless `RESCIND_MODEL_SAGAS` sets the size of one run."""
+    """CI plays a sample and `make trials` a long run, unless `RESCIND_MODEL_SAGAS` sets the size of one run."""
     chosen = int(os.environ.get("RESCIND_MODEL_SAGAS") or 0)
     total = chosen or (SOAK_SAGAS if os.environ.get("RESCIND_SOAK") else 1000)
     rounds = [
-        pytest.param(SEED + done, min(SAGAS_PER_ROUND, total - done), marks=pytest.mark.release)
+        pytest.param(SEED + done, min(SAGAS_PER_ROUND, total - done), marks=pytest.mark.trial)
         for done in range(0, total, SAGAS_PER_ROUND)
     ]
     return rounds if chosen else [pytest.param(SEED, SHORT_RUN_SAGAS, id="sample"), *rounds]

@@ -135,6 +135,7 @@ async def click(web: httpx.AsyncClient, verb: str, tool: str) -> None:
     (await submit_bulk(web, preview, timeout=900)).raise_for_status()
 
 
+@pytest.mark.one_case
 @pytest.mark.parametrize("way", ["commands", "console"])
 async def test_three_actions_end_an_outage(stack_environment: dict[str, str], way: str) -> None:
     admin_dsn, dsn = create_database(stack_environment)

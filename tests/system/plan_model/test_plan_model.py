@@ -42,6 +42,7 @@ SENDABLE: list[Damage] = random.Random(SEED).sample(DAMAGES, len(DAMAGES))
 """The kinds of damage in the order in which they have their turn."""
 
 
+@pytest.mark.trial
 @pytest.mark.timeout(300 + 20 * PLANS)
 async def test_random_plans_under_faults_keep_state_and_reports_consistent(
     stack_environment: dict[str, str], tmp_path: Path, capsys: pytest.CaptureFixture[str]

@@ -1,6 +1,6 @@
 """No declaration does harm silently, and a recommended one does none.
 
-CI runs a fixed sample of the cells, and the release check the others. Only the cells that `-k` selects are run.
+CI runs a fixed sample of the cells, and `make trials` the others. Only the cells that `-k` selects are run.
 """
 
 import pytest
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.timeout(1800)
 SAMPLE = draw_sample(1)
 CELLS = [
     *SAMPLE,
-    *(pytest.param(cell, marks=pytest.mark.release) for cell in list_cells() if cell not in SAMPLE),
+    *(pytest.param(cell, marks=pytest.mark.trial) for cell in list_cells() if cell not in SAMPLE),
 ]
 
 

@@ -44,6 +44,7 @@ async def check(tmp_path, stack_environment):
     return run
 
 
+@pytest.mark.one_case
 @pytest.mark.parametrize("recipe", ["PayBySignal", "PayByPolling", "PayByCompletion"])
 async def test_recipe_passes_check_saga(check, recipe):
     results = await check(recipe, *(fault.name for fault in Fault))
@@ -51,11 +52,13 @@ async def test_recipe_passes_check_saga(check, recipe):
     assert {"PENDING", "LOST", "KILLED", "TERMINATED"} <= {name for name, _, _ in results}
 
 
+@pytest.mark.one_case
 @pytest.mark.parametrize("step", ["create_payment", "poll_payment"])
 async def test_recipe_passes_check_tool(check, step):
     assert [result for result in await check(step) if not result[1]] == []
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     ("subject", "edit"),
     [

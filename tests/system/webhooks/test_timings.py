@@ -266,6 +266,7 @@ async def runs(request, stack_environment, tmp_path_factory):
     return results, "".join(process.log for process in shop.processes)
 
 
+@pytest.mark.one_case
 @pytest.mark.parametrize("cell", CELLS, ids="-".join)
 def test_order_ships_only_if_paid_and_a_payment_stays_only_with_an_alert(cell, runs):
     result, expected = runs[0][cell], CASES[cell[1]]

@@ -5,7 +5,7 @@
 
 The search uses no seed. It covers up to two attempts and two undos, late and resent reports, resets and a takeover. It
 checks the guarantees in every state, and prints the shortest order that breaks one. The searches for an idempotent step
-and for one with a lookup are release checks. `make soak` also plants faults in the SQL, to show that the checks can
+and for one with a lookup are trials. `make soak` also plants faults in the SQL, to show that the checks can
 fail.
 
 Run all of `test_orders.py` after you change a function that a step calls, and turn an order that fails into a line in

@@ -15,7 +15,7 @@ one of these kinds. The judge checks that:
 - no undisturbed life alerts, and no setter erases a later change;
 - a step that is adopted from its lookup alerts, unless its only failure was one lost response.
 
-CI runs a sample, and the release check runs all lives. The search's output counts the new alerts by cause, and names
+CI runs a sample, and `make trials` runs all lives. The search's output counts the new alerts by cause, and names
 the shortest life of each class. docs/reports/search.md has the counts of the lives that need an exemption.
 
     python -m tests.rescind.worker.search run --depth 1 'named/*'

@@ -62,20 +62,20 @@ def test_sample_of_lives_breaks_no_rule(tmp_path: Path) -> None:
     _check_lives(_search(tmp_path, "--depth", "1", *_SAMPLE, _SETTER))
 
 
-@pytest.mark.release
+@pytest.mark.trial
 @pytest.mark.parametrize("part", _split_search())
 def test_whole_search_breaks_no_rule(part: str, tmp_path: Path) -> None:
     _check_lives(_search(tmp_path, *_split_search()[part]))
 
 
-@pytest.mark.release
+@pytest.mark.trial
 def test_released_version_ends_as_recorded(tmp_path: Path) -> None:
     lives = _search(tmp_path, "--library", RELEASE_ARCHIVE, "--depth", "1", *_SAMPLE)
     changed = [life.name for life in lives if not life.is_recorded or life.ending != life.twin]
     assert not changed, f"The search has changed. Run: python -m {__package__} record"
 
 
-@pytest.mark.release
+@pytest.mark.trial
 def test_search_finds_the_known_faults_of_an_earlier_release(tmp_path: Path) -> None:
     archive = RELEASE_ARCHIVE.with_name("rescind-0.8.0.zip")
     lives = _search(tmp_path, "--library", archive, "--depth", "1", *_SAMPLE)

@@ -62,6 +62,7 @@ def assert_books(story: Story, expected: dict[int, Counter[str]]) -> None:
     assert {item: story.count(item) for item in expected} == expected
 
 
+@pytest.mark.trial
 async def test_subscription_survives_a_declined_card_and_killed_workers(story: Story) -> None:
     story.decline("charges", 3)
     story.hold("charges", 5)
@@ -76,6 +77,7 @@ async def test_subscription_survives_a_declined_card_and_killed_workers(story: S
     assert_books(story, YEAR | {3: Counter(invoices=1, voids=1)})
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("verbs", [{1: "keep", 6: "undo"}, {1: "undo", 6: "keep"}], ids=["keep", "undo"])
 async def test_subscription_bills_nothing_until_its_unfinished_period_is_ended(
     story: Story, verbs: dict[int, str]
@@ -96,6 +98,7 @@ async def test_subscription_bills_nothing_until_its_unfinished_period_is_ended(
     assert_books(story, YEAR | {period: ended[verb] for period, verb in verbs.items()})
 
 
+@pytest.mark.trial
 async def test_subscription_continues_after_a_termination_and_the_advised_reset(story: Story) -> None:
     story.hold("charges", 7)
     await story.start("Subscription", 1, False)
@@ -107,6 +110,7 @@ async def test_subscription_continues_after_a_termination_and_the_advised_reset(
     assert_books(story, YEAR)
 
 
+@pytest.mark.trial
 async def test_subscription_is_reset_during_its_charges(story: Story) -> None:
     story.hold("charges", 4)
     await story.start("Subscription", 1, False)
@@ -120,6 +124,7 @@ async def test_subscription_is_reset_during_its_charges(story: Story) -> None:
     assert_books(story, YEAR)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("has_keys", [False, True])
 async def test_reset_of_an_earlier_run_bills_the_later_periods_again_unless_they_have_keys(
     story: Story, has_keys: bool
@@ -133,6 +138,7 @@ async def test_reset_of_an_earlier_run_bills_the_later_periods_again_unless_they
     assert_books(story, {10: BILLED} | dict.fromkeys((11, 12), BILLED if has_keys else BILLED + BILLED))
 
 
+@pytest.mark.trial
 async def test_payout_run_of_fifty_outlasts_failed_sellers_a_killed_worker_and_a_restart(
     story: Story,
 ) -> None:
@@ -182,6 +188,7 @@ async def start_staggered_payouts(story: Story) -> None:
     await story.start("PayoutRun", 6)
 
 
+@pytest.mark.trial
 async def test_payout_run_that_is_terminated_and_restarted_pays_only_the_unpaid(story: Story) -> None:
     await start_staggered_payouts(story)
     async with story.during_holds():
@@ -198,6 +205,7 @@ async def test_payout_run_that_is_terminated_and_restarted_pays_only_the_unpaid(
     assert_books(story, paid | {0: RESTORED + PAID, 3: RESTORED + PAID})
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("point", RESET_POINTS)
 async def test_payout_run_is_reset_halfway_and_after_its_end(story: Story, point: str) -> None:
     await start_staggered_payouts(story)
@@ -221,6 +229,7 @@ async def send_webhooks(story: Story, *states: str) -> None:
         await story.handle.signal("payment_changed", state)
 
 
+@pytest.mark.one_case
 @pytest.mark.parametrize("cause", ["customer", "payment", "carrier", "termination"])
 async def test_webhook_order_that_ends_before_shipping_is_refunded_without_a_page(
     story: Story, cause: str
@@ -238,6 +247,7 @@ async def test_webhook_order_that_ends_before_shipping_is_refunded_without_a_pag
     assert (await story.list_paged(), story.count()) == (set(), REFUNDED)
 
 
+@pytest.mark.trial
 async def test_webhook_order_finishes_if_its_customer_cancels_after_shipping(story: Story) -> None:
     story.hold("shipments")
     await story.start("WebhookOrder")
@@ -255,6 +265,7 @@ async def start_shipping(story: Story) -> None:
     await send_webhooks(story, "paid")
 
 
+@pytest.mark.trial
 async def test_webhook_order_whose_workflow_is_cancelled_after_shipping_finishes_by_the_advised_reset(
     story: Story,
 ) -> None:
@@ -266,6 +277,7 @@ async def test_webhook_order_whose_workflow_is_cancelled_after_shipping_finishes
     assert (await story.list_paged(), story.count()) == ({"order"}, SHIPPED)
 
 
+@pytest.mark.trial
 async def test_webhook_order_finishes_by_its_alert_after_a_late_cancellation_and_a_termination(
     story: Story,
 ) -> None:
@@ -281,6 +293,7 @@ async def test_webhook_order_finishes_by_its_alert_after_a_late_cancellation_and
     assert story.count() == (SHIPPED if can_resume else ORDERED + Counter(shipments=1))
 
 
+@pytest.mark.trial
 async def test_webhook_order_is_not_refunded_if_a_reset_moves_the_cancellation_before_shipping(
     story: Story,
 ) -> None:
@@ -293,6 +306,7 @@ async def test_webhook_order_is_not_refunded_if_a_reset_moves_the_cancellation_b
     assert (await story.list_paged(), story.count()) == ({"order"}, ORDERED + Counter(shipments=1))
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     ("fault", "state"),
     [

@@ -12,7 +12,7 @@ from tests.system.matrix.tools.subjects import Side, Subject
 from tests.system.matrix.tools.table import summary, tables
 from tests.system.matrix.tools.verdict import Verdict, run_matrix
 
-pytestmark = pytest.mark.timeout(3600)
+pytestmark = [pytest.mark.trial, pytest.mark.timeout(3600)]
 
 
 @pytest.fixture(scope="module")

@@ -6,6 +6,6 @@ of that moment. A cut fails if it could repeat a call or an undo, overrule a dec
 hide an open step. The suite then rolls back each saga in both ledgers, without a provider, and compares which
 compensations are admitted and what they receive. What no history can show is an exemption.
 
-CI runs 200 cuts, and the release check 5,100 over three seeds. `-k seed1` selects one, and with
+CI runs 200 cuts, and `make trials` 5,100 over three seeds. `-k seed1` selects one, and with
 `RESCIND_CUT_RECORDINGS=FOLDER` later runs repeat only the comparison.
 """

@@ -17,8 +17,9 @@ from tests.system.model.cuts.oracle import Verdict, compare_cuts, count_decision
 from tests.system.model.cuts.recording import Recording, record
 from tests.system.model.cuts.stories import draw_stories
 
-_FIRST_SEED = int(os.environ.get("RESCIND_SEED") or 1) if os.environ.get("RESCIND_SOAK") else 1
-"""The release check keeps the seeds that are known to draw every decision."""
+_SEED = int(os.environ.get("RESCIND_SEED") or 1)
+_COMPLETE_SEEDS = (1, 2, 3)
+"""These are known to draw every decision. Each run has the first of them."""
 
 _EXPECTED = (
     *("resolve", "waive", "confirm", "absent", "retry", "reopen", "hold", "forward hold", "disputed resolve"),
@@ -61,13 +62,13 @@ async def test_sample_of_cuts_is_repaired_without_harm(
     await _check_cuts(0, 10, 200, stack, tmp_path, capsys)
 
 
-@pytest.mark.release
+@pytest.mark.trial
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("seed", range(_FIRST_SEED, _FIRST_SEED + 3), ids="seed{}".format)
+@pytest.mark.parametrize("seed", [1, _SEED + 1, _SEED + 2], ids="seed{}".format)
 async def test_cuts_of_every_decision_are_repaired_without_harm(
     seed: int, stack: Description, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """On the fixed seeds, the run must also have had every decision and every kind of cut."""
     verdict = await _check_cuts(seed, 60, 1700, stack, tmp_path, capsys)
-    if _FIRST_SEED == 1:
+    if seed in _COMPLETE_SEEDS:
         assert [name for name in _EXPECTED if not verdict.counts[name]] == []

@@ -8,7 +8,7 @@ approves, rejects, resets, keeps or undoes. Nothing up to a pivot that took effe
 no step may take effect twice after a reset, and only a saga that waits or is unfinished may have an alert. Scenario
 `n0123` is drawn together with `n123`.
 
-`test_random_series.py` is a release check of 200 sagas with pivots, up to three in a workflow: with and without keys,
+`test_random_series.py` is a trial of 200 sagas with pivots, up to three in a workflow: with and without keys,
 in handlers and later runs, with locks, a neighbour or a restart, and encryption. Pending payments settle or are
 declined, some arguments come from `uuid4()`, and the operator uses `resume`. An unfinished saga must hold up its lock's
 next holder, a restart and later sagas without a key, and no others. No resume may discard another saga's work. Scenario
