@@ -45,7 +45,7 @@ begin
             'resources', case when path is not null then array[path] end, 'locks', locks)))) ->> 'answer' = 'go';
     if kind ? 'has_id' then
         perform remember(id(name), 0, key(name, n), 1, '{}', '{}');
-        perform find_undone_effect(id(name), key(name, n), 'id:' || name || n);
+        perform find_undone_effect(id(name), key(name, n), 'id:' || name || n, false);
     end if;
 end $$;
 create or replace function apply(name text, n int, kind jsonb) returns void language plpgsql as $$
