@@ -8,6 +8,7 @@ from temporalio.exceptions import ApplicationError
 
 from rescind import idempotency_key, undoable, undoable_remote
 from rescind._core._timings import TIMINGS
+from rescind._core.own_undo._explicit_undo import ExplicitUndoCalls
 from rescind._core.protocol._system_workflows import reconciliation_id
 from rescind.ledger import Ledger
 from rescind.reconciliation import Pace
@@ -208,8 +209,16 @@ async def test_own_refund_alerts_and_is_not_repeated_if_the_lookup_misses_the_pa
 async def test_own_refund_is_repeated_within_a_timeout_below_the_providers_delay(
     app: App, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """The repeat waits for half of the timeout. The test skips that wait, and no other."""
+    create = ExplicitUndoCalls.__init__
+
+    def skip_half_of_timeout(calls: ExplicitUndoCalls, *args: Any, **options: Any) -> None:
+        create(calls, *args, **options)
+        calls.max_repeat_delay -= 250
+
+    monkeypatch.setattr(ExplicitUndoCalls, "__init__", skip_half_of_timeout)
     monkeypatch.setattr(TIMINGS, "default_provider_delay_seconds", 600)
     shop = Shop("request lost")
     async with shop.serve(app, undoable, **LOOKUP):
-        handle = await start_own_refund(app, schedule_to_close_timeout=12 * SECOND)
+        handle = await start_own_refund(app, schedule_to_close_timeout=501 * SECOND)
         assert (await get_outcome(handle), shop.refund_calls, shop.books) == ("refunded", 2, [30, -30])
