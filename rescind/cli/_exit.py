@@ -72,7 +72,10 @@ def _run_to_exit_code(program: typer.Typer | Coroutine[Any, Any, int]) -> int:
             return asyncio.run(program)
         typer.main.get_command(program)()
     except SystemExit as system_exit:
-        return system_exit.code if isinstance(system_exit.code, int) else ExitCode.DONE
+        if isinstance(system_exit.code, int | None):
+            return system_exit.code or ExitCode.DONE
+        typer.echo(system_exit.code, err=True)  # as Python does for `sys.exit("message")`
+        return 1
     except BaseException as error:  # noqa: BLE001  (top-level handler)
         return report_error(error, is_command=is_command)
     return ExitCode.DONE

@@ -16,6 +16,7 @@ from tests.rescind.cli.program import Program
         (Stopped("no server", ExitCode.UNREACHABLE), 4, "no server"),
         (KeyboardInterrupt(), 130, "Interrupted. Any workflow that was started keeps running"),
         (KeyError("order"), 70, "KeyError: 'order'"),
+        (SystemExit("no such order"), 1, "no such order"),
     ],
 )
 def test_program_exception_maps_to_exit_code_without_bug_report_request(
