@@ -30,6 +30,7 @@ class BookTrip:
     @workflow.run
     async def run(self, trip: Trip) -> Booked:
         """Each step goes on a stack. Without a commit, the block's `finally` undoes them in reverse, with retries."""
+        trip.require()  # rejects an impossible date or a mistyped IBAN
         async with Saga(
             locks=[("trips", trip.trip)],
             reference=f"Trip {trip.trip}",

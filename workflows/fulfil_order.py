@@ -21,6 +21,7 @@ class FulfilOrder:
     @workflow.run
     async def run(self, order: CustomerOrder) -> Fulfilled:
         """Each step goes on a stack. Without a commit, the block's `finally` undoes them in reverse, with retries."""
+        order.require()  # rejects an ambiguous amount, such as 42.00
         locks = [f"crm/{order.order}"]  # another saga for this order waits its turn
         async with Saga(locks=locks, reference=f"Order {order.order}", on_failure=NOTICES) as saga:
             status = SetStatus(order=order.order, status=order.status)

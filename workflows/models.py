@@ -3,7 +3,16 @@
 from difflib import get_close_matches
 from typing import Annotated, Any, Self
 
-from pydantic import BaseModel, ConfigDict, Field, ValidationInfo, model_validator
+from pydantic import (
+    BaseModel,
+    ConfigDict,
+    Field,
+    ModelWrapValidatorHandler,
+    PrivateAttr,
+    ValidationError,
+    ValidationInfo,
+    model_validator,
+)
 from temporalio import workflow
 
 from rescind import WhenNew
@@ -26,18 +35,36 @@ with workflow.unsafe.imports_passed_through():
 class ValidatedInput(BaseModel):
     """A workflow input that gets the command line's checks even if it comes from another client, such as the Web UI.
 
-    An ambiguous amount, a mistyped IBAN or an impossible date fails the workflow before its first step. A replay reads
-    the input again, so run `rescind replay` before you deploy a stricter check.
+    A replay reads the input again, and by then a check may be stricter, as when a currency has been withdrawn. That
+    must not stop an open workflow. So reading the input only stores the error, and `require` raises it in a new run.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
-    @model_validator(mode="before")
+    _validation_error: ValidationError | None = PrivateAttr(default=None)
+
+    @model_validator(mode="wrap")
     @classmethod
-    def _validate_as_new(cls, data: Any, info: ValidationInfo) -> Any:
-        if info.mode == "json" and not info.context:  # the call below comes back here, with a context
-            validate_new_input(cls, data)
-        return data
+    def _capture_validation_error(
+        cls, data: Any, handler: ModelWrapValidatorHandler[Self], info: ValidationInfo
+    ) -> Self:
+        instance = handler(data)
+        if info.mode == "json" and not info.context:
+            try:
+                validate_new_input(cls, data)
+            except ValidationError as error:
+                instance._validation_error = error  # noqa: SLF001  (same class)
+        return instance
+
+    def require(self) -> None:
+        """Fail the workflow before its first step if the command line would have rejected this input.
+
+        Raises:
+            pydantic.ValidationError: The input is invalid, for example an ambiguous amount.
+        """
+        # The patch records the rejection, and is False in the replay of a run that has accepted its input.
+        if self._validation_error and workflow.patched("input-as-on-the-command-line"):
+            raise self._validation_error
 
 
 SCHEMA_CHANGES = ("migrate", "add_column", "rename_table")

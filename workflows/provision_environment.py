@@ -22,6 +22,7 @@ class ProvisionEnvironment:
     @workflow.run
     async def run(self, environment: Environment) -> Provisioned:
         """Each step goes on a stack. Without a commit, the block's `finally` undoes them in reverse, with retries."""
+        environment.require()  # rejects a bucket name that S3 would refuse
         async with Saga(locks=_list_resources(environment), approved=environment.pre_approved) as saga:
             branch = await saga.step(CREATE_BRANCH, environment.branch)  # undo: delete_branch
             bucket = await saga.step(CREATE_BUCKET, environment.bucket)  # undo: delete_bucket

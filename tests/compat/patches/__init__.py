@@ -14,8 +14,6 @@ from pathlib import Path
 from types import ModuleType
 
 FOLDER = Path(__file__).parent
-REMOVED_PATCH = "input-as-on-the-command-line"
-"""The example's workflows recorded this marker only as they failed on invalid input."""
 
 
 def find_scenario_module(patch: str) -> ModuleType | None:

@@ -20,13 +20,25 @@ from tests.compat.patches import FOLDER, find_scenario_module
 from tests.compat.patches.scenarios import TOOLS, ReachPatch
 from tests.compat.released.workers import Handle, wait_for_approval_request
 from tests.rescind.ledger.postgres import Server
+from workflows.fulfil_order import FulfilOrder
 
+_INVALID_ORDER = {
+    "order": "1",
+    "customer": "cus_1",
+    "email": "anna@example.com",
+    "amount": 1,
+    "currency": "xyz",
+    "description": "tea",
+}
 _FIRST_TASK_ONLY = "rescind-runs-so-many-at-a-time"
 """Its 501 steps are never executed, which keeps the replay short."""
 
 
 async def _run_scenario(client: Client, patch: str) -> Handle:
-    handle = await client.start_workflow("ReachPatch", patch, id=patch, task_queue=patch)
+    call = (
+        ("FulfilOrder", _INVALID_ORDER) if patch == "input-as-on-the-command-line" else ("ReachPatch", patch)
+    )
+    handle = await client.start_workflow(*call, id=patch, task_queue=patch)
     if patch in ("rescind-asks-before-a-loss", "rescind-lists-state"):
         await wait_for_approval_request(handle)
         await handle.execute_update("approve", {"step": "first#1", "who": "anna"})
@@ -67,7 +79,7 @@ async def _run_on_worker(address: str, dsn: str, patch: str) -> Handle:
     async with Worker(
         client,
         task_queue=patch,
-        workflows=[ReachPatch],
+        workflows=[ReachPatch, FulfilOrder],
         no_remote_activities=patch == _FIRST_TASK_ONLY,
     ):
         return await _run_scenario(client, patch)

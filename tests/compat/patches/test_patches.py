@@ -21,13 +21,13 @@ from tests.compat.discovery import (
     find_product_workflows,
     parse_modules,
 )
-from tests.compat.patches import FOLDER, REMOVED_PATCH, before, find_scenario_module
+from tests.compat.patches import FOLDER, before, find_scenario_module
 from tests.compat.patches.scenarios import TOOLS, ReachPatch
 from tests.support.sdk_limits import long_deadlock_limit
 
 pytestmark = pytest.mark.ci
 
-RECORDED = sorted({path.name.removesuffix(".json.gz") for path in FOLDER.glob("*.json.gz")} - {REMOVED_PATCH})
+RECORDED = sorted(path.name.removesuffix(".json.gz") for path in FOLDER.glob("*.json.gz"))
 OLD_SCENARIOS = before.find_release_modules()
 
 
@@ -94,13 +94,6 @@ async def test_history_of_an_earlier_release_replays_through_the_old_branch(patc
     assert names
     for name in names:
         assert (await replay_old_history(name)).get(patch) is False, name
-
-
-def test_no_open_workflow_has_the_marker_of_the_removed_patch() -> None:
-    """The task that recorded the marker also failed the workflow."""
-    types = [event["eventType"] for event in load_history(FOLDER / f"{REMOVED_PATCH}.json.gz")["events"]]
-    assert types.count("EVENT_TYPE_WORKFLOW_TASK_COMPLETED") == types.count("EVENT_TYPE_MARKER_RECORDED") == 1
-    assert types[-1] == "EVENT_TYPE_WORKFLOW_EXECUTION_FAILED"
 
 
 def test_every_old_history_belongs_to_a_patch() -> None:

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from tests.compat.patches import REMOVED_PATCH
 from tests.compat.released.compare import find_breaks, list_releases, load_snapshot
 from tests.compat.released.stored_names import snapshot_stored_names
 from tests.support.example_tools import CATALOGUE
@@ -30,7 +29,6 @@ def assert_compatible(released: dict[str, Any], current: dict[str, Any]) -> None
 @pytest.mark.parametrize("snapshot", list_snapshots("stored_names.json"))
 def test_stored_names_are_compatible_with_release_snapshot(snapshot: str) -> None:
     released = load_snapshot(snapshot)
-    released["patches"] = [patch for patch in released["patches"] if patch != REMOVED_PATCH]
     trip = released["workflows"]["BookTrip"]["input 1"]
     if "version" in trip:  # It is accepted and ignored, so its default and its values do not matter.
         trip |= {"version": "field", "version:": "value"}
