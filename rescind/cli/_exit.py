@@ -8,6 +8,7 @@ import sys
 import threading
 import traceback
 from collections.abc import Coroutine
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from io import TextIOWrapper
 from typing import Any, NoReturn
@@ -41,11 +42,23 @@ def run(app: typer.Typer | Coroutine[Any, Any, int]) -> NoReturn:
 
 
 def limit_wait_for_threads(code: int) -> None:
-    """End the process with `code` if the interpreter waits too long for its threads before the `atexit` handlers."""
-    timer = threading.Timer(_THREAD_WAIT_SECONDS, leave, [code])
-    timer.daemon = True
-    timer.start()
-    atexit.register(timer.cancel)  # the last handler runs first, so the others may take any time
+    """End the process with `code` if the interpreter waits too long for its threads before the `atexit` handlers.
+
+    The limit begins with the interpreter's shutdown, because a caller may catch `SystemExit` and go on. That shutdown
+    first stops the idle threads of every executor, so the end of such a thread announces it.
+    """
+    have_threads_ended = threading.Event()
+
+    def watch(executor: ThreadPoolExecutor, idle_thread: threading.Thread) -> None:
+        with executor:
+            idle_thread.join()
+        if not have_threads_ended.wait(_THREAD_WAIT_SECONDS):
+            leave(code)
+
+    executor = ThreadPoolExecutor(1)
+    idle_thread = executor.submit(threading.current_thread).result()
+    threading.Thread(target=watch, args=(executor, idle_thread), daemon=True).start()
+    atexit.register(have_threads_ended.set)  # the last handler runs first, so the others may take any time
 
 
 def leave(code: int) -> NoReturn:

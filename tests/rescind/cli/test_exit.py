@@ -74,6 +74,14 @@ async def main():
 
 run(main())
 """
+CATCH_EXIT = """
+try:
+    run(main())
+except SystemExit as ended:
+    os.system("true")
+    print("caught", ended.code, flush=True)
+    os._exit(7)
+"""
 
 
 def run_program(*body: str) -> subprocess.CompletedProcess[str]:
@@ -82,7 +90,7 @@ def run_program(*body: str) -> subprocess.CompletedProcess[str]:
 
 
 def test_atexit_handlers_run_to_their_end() -> None:
-    """The handler waits for every other thread, so the timer that limits the wait for threads must have stopped."""
+    """The handler waits for every other thread, so the one that limits the wait for threads must have stopped."""
     ran = run_program(
         "_exit._THREAD_WAIT_SECONDS = 3600",
         "threads.submit(int)",
@@ -98,6 +106,13 @@ def test_stuck_thread_does_not_keep_the_process_alive(end: str, code: int) -> No
         "_exit._THREAD_WAIT_SECONDS = 0", "threads.submit(threading.Event().wait)", "print('done')", end
     )
     assert (ran.returncode, ran.stdout) == (code, "done\n")
+
+
+def test_program_that_catches_the_exit_goes_on() -> None:
+    """A limit of zero seconds would pass while it waits for another program."""
+    source = PROGRAM.format(body="_exit._THREAD_WAIT_SECONDS = 0").replace("run(main())", CATCH_EXIT)
+    ran = subprocess.run([sys.executable, "-c", source], capture_output=True, text=True, check=False)
+    assert (ran.returncode, ran.stdout) == (7, "caught 5\n")
 
 
 def test_broken_pipe_does_not_replace_the_exit_code() -> None:
