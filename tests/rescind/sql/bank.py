@@ -13,7 +13,7 @@ from temporalio import activity, workflow
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError
 
-from rescind import Saga, SagaReport, Sensitive
+from rescind import Increment, Saga, SagaReport, Sensitive
 from rescind.agents import AgentCalls
 from rescind.evidence import Refused
 from rescind.sql import undoable_transaction
@@ -120,7 +120,7 @@ async def delete_ticket(db: Any, ticket: Debited) -> None:
 
 
 STEPS = {
-    "async": undoable_transaction(get_client, debit_async, undo=credit_async, detect_conflicts=False),
+    "async": undoable_transaction(get_client, debit_async, undo=credit_async, writes=Increment()),
     "sync": undoable_transaction(get_client, debit_sync, undo=credit_sync, detect_conflicts=False),
     "setter": undoable_transaction(
         get_client, set_balance, undo=restore_balance, acts_on=("balances",), lock=True

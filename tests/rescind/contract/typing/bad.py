@@ -5,7 +5,18 @@ Pyright does not know that subclasses of a frozen Pydantic model are frozen. Bot
 # fmt: off
 # ruff: noqa: E501, B018  (a mistake is one line, so that the errors can be compared by their lines)
 
-from rescind import Restoration, Retries, Risk, Saga, Tool, undoable
+from rescind import (
+    Create,
+    CreateNamed,
+    GetOrCreate,
+    Overwrite,
+    Restoration,
+    Retries,
+    Risk,
+    Saga,
+    Tool,
+    undoable,
+)
 from tests.rescind.contract.typing import things as t
 from tests.rescind.contract.typing.things import DRILL, HANG, Drill, Hang, Hole
 
@@ -20,6 +31,18 @@ undoable(t.hang, undo=t.take_down, undo_timeout=60, idempotent=True, undo_idempo
 undoable(t.hang, undo=t.take_down, look_up=t.hang, idempotent=True, undo_idempotent=True, creates=True)  # E: mypy,pyright
 
 undoable(t.hang, undo=t.take_down, acts_on=("wall",), lock=True, retired=True, version=2)
+
+undoable(t.hang, undo=t.take_down, writes=Create(lookup=t.hang), idempotent=True, undoes_remainder=True)
+
+undoable(t.hang, undo=t.take_down, writes=Create())  # E: mypy,pyright
+
+undoable(t.hang, undo=t.take_down, writes=Create, idempotent=True)  # E: mypy,pyright
+
+CreateNamed("walls/{wall}")  # E: mypy,pyright
+
+GetOrCreate(lookup=t.hang)  # E: mypy,pyright
+
+Overwrite("walls/{wall}", state=t.hang)  # E: mypy,pyright
 
 Tool(name="wall.drill", description="Irreversible, no risk given.", forward=t.drill)  # E: mypy,pyright
 
