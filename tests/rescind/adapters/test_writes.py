@@ -37,7 +37,7 @@ class SetPlan:
 
 
 @activity.defn
-async def write(request: SetPlan, labels: dict[str, str]) -> None: ...
+async def write(request: SetPlan, labels: dict[str, str], region: str | None, anything) -> None: ...
 
 
 @activity.defn
@@ -138,6 +138,10 @@ def test_kind_never_says_that_a_call_can_be_repeated(writes) -> None:
             "{request.tenant}, {request.plan}",
         ),
         "whole mapping": ({"writes": CreateNamed("{labels}", lookup=by_name)}, "TypedDict"),
+        "unknown type": ({"writes": GetOrCreate("{anything}", lookup=by_name)}, "annotate it"),
+        "optional part": ({"writes": CreateNamed("plans/{region}", lookup=by_name)}, "can be None"),
+        "repeats itself": ({"writes": Increment(), "undo": write}, "undo_args="),
+        "repeats itself by name": ({"writes": Increment(), "undo": "write"}, "undo_args="),
         "no path": ({"writes": CreateNamed("plan of {request.tenant}", lookup=by_name)}, "must be a path"),
         "unknown receiver": (
             {"writes": Overwrite(NAME, state=by_name, restores="plan")},
@@ -155,6 +159,22 @@ def test_unsafe_kind_is_refused_with_a_remedy(options, remedy) -> None:
     assert remedy in str(refusal.value)
 
 
+@pytest.mark.parametrize(
+    "other", [SETTER, CreateNamed(NAME, lookup=by_name), GetOrCreate(NAME, lookup=by_name)]
+)
+@pytest.mark.parametrize("order", [1, -1])
+def test_get_or_create_needs_a_lock_beside_another_step_on_its_records(other, order) -> None:
+    def declare_both(**options: Any) -> None:
+        UNDOABLE_ACTIVITIES.clear()
+        ensure = {"do": write, "writes": GetOrCreate(NAME, lookup=by_name), **options}
+        for step in [ensure, {"do": revert, "writes": other, "lock": True}][::order]:
+            undoable(undo="remove", idempotent=True, **step)
+
+    with pytest.raises(ToolRefused, match="lock=True in the declaration of write"):
+        declare_both()
+    declare_both(lock=True)
+
+
 def test_remote_step_takes_no_overwrite_and_must_state_that_its_lookup_searches_by_key() -> None:
     options = {"undo": "Refund", "idempotent": True, "undo_idempotent": True}
     with pytest.raises(ToolRefused, match="lock=True"):
@@ -167,9 +187,11 @@ def test_remote_step_takes_no_overwrite_and_must_state_that_its_lookup_searches_
 def test_database_step_takes_only_the_kinds_without_a_read() -> None:
     def debit(db, account: str) -> None: ...
 
+    def credit(db, account: str) -> None: ...
+
     def declare_step(name: str, **options: Any) -> tuple[Any, Any]:
         step = undoable_transaction(
-            create_engine("sqlite://"), debit, undo=debit, activity_name=name, **options
+            create_engine("sqlite://"), debit, undo=credit, activity_name=name, **options
         )
         return get_adapter(step.tool).creates, step.tool.detect_conflicts
 

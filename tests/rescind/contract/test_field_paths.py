@@ -1,11 +1,12 @@
 """A field of a request object names the same resource as a parameter with that value, however it is encoded."""
 
 from dataclasses import dataclass
-from typing import Any, TypedDict
+from typing import Any, NamedTuple, TypedDict
 
 import pytest
 from pydantic import BaseModel, Field, RootModel
 from temporalio import activity
+from temporalio.api.common.v1 import WorkflowExecution
 
 from rescind import Sensitive, ToolRefused, undoable
 from rescind._core.contract._resources import read_resource_values
@@ -107,6 +108,14 @@ def test_calls_whose_json_hides_the_field_share_one_name_and_show_no_value() -> 
 def test_whole_object_or_unknown_path_is_refused_with_the_valid_paths(kind, template) -> None:
     with pytest.raises(ToolRefused, match=r"\{request\.tenant\}, \{request\.plan\}"):
         declare(kind, template)
+
+
+@pytest.mark.parametrize(
+    "kind", [dict, dict[str, str], NamedTuple("Pair", [("a", str), ("b", str)]), WorkflowExecution]
+)
+def test_object_whose_fields_have_no_paths_is_refused_too(kind) -> None:
+    with pytest.raises(ToolRefused, match="whole object"):
+        declare(kind, "plans/{request}")
 
 
 def test_object_with_one_field_keeps_its_name() -> None:

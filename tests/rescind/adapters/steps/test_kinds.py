@@ -215,3 +215,24 @@ async def test_kind_survives_a_lost_response_and_spares_a_second_sagas_work(app:
     }
     # An operator hears that the first saga's record stays, because the second one relies on it.
     assert outcomes == ["Later", None, ("UndoIncomplete" if kind == "GetOrCreate" else "Later", None)]
+
+
+async def test_locked_get_or_create_spares_what_another_step_has_written_to_its_record(app: App) -> None:
+    provider = Provider()
+    ensure, drop, put = map(define_activity, (provider.ensure, provider.drop, provider.put))
+    undoable(
+        ensure, undo=drop, writes=GetOrCreate(NAME, lookup=provider.find_by_name), idempotent=True, lock=True
+    )
+    setter = Overwrite(NAME, state=provider.get, restores="request.value")
+    undoable(put, undo=put, writes=setter, idempotent=True)
+    async with app.serve(ensure, drop, put, cache=100):
+        first = await app.start_paused(
+            write(lambda _, change: call(ensure, change), Change(app.queue, "new", "ada"), "pause")
+        )
+        second = await app.start(
+            write(lambda _, change: call(put, change), Change(app.queue, "edited", "bob"), "commit")
+        )
+        await wait_until_closed_or_queued(app, second)
+        await first.signal("resume")
+        assert [await get_outcome(first), await get_outcome(second)] == ["Later", None]
+    assert provider.read(app.queue) == ["edited"]

@@ -5,14 +5,15 @@ import time
 from collections import Counter, defaultdict
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Any
+from functools import partial
+from typing import Annotated, Any
 
 import pytest
 from pydantic import SecretStr
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
-from rescind import Saga, Sensitive, ToolRefused, get_saga_report, idempotency_key, undoable
+from rescind import Overwrite, Saga, Sensitive, ToolRefused, get_saga_report, idempotency_key, undoable
 from rescind._core._timings import TIMINGS
 from rescind.agents import undoable_tool
 from tests.rescind.adapters.steps.app import App, call, get_outcome, in_saga, then_pause
@@ -282,3 +283,44 @@ async def test_undo_waits_for_a_late_request(app: App, monkeypatch: pytest.Monke
 def test_declaration_that_cannot_restore_is_refused(options: dict[str, Any], remedy: str) -> None:
     with pytest.raises(ToolRefused, match=remedy):
         Plans().declare(**options)
+
+
+@dataclass(frozen=True)
+class Bank:
+    """Its field has a mark, which Temporal's default converter cannot read."""
+
+    iban: Annotated[str, "checked"]
+
+
+@dataclass(frozen=True)
+class SetBank:
+    """A request object with a sensitive part."""
+
+    customer: str
+    bank: Sensitive[Bank]
+
+
+async def test_old_value_of_a_nested_field_is_restored_intact_and_masked(app: App) -> None:
+    ibans = {"ada": "DE-old-ada", "bob": "DE-old-bob"}
+
+    @activity.defn
+    async def set_bank(request: SetBank) -> None:
+        if request.bank.iban == "DE-old-bob":
+            raise ApplicationError(f"{request.bank.iban} is closed", type="Closed", non_retryable=True)
+        ibans[request.customer] = request.bank.iban
+
+    writes = Overwrite(
+        "banks/{request.customer}",
+        state=lambda request: ibans[request.customer],
+        restores="request.bank.iban",
+    )
+    undoable(set_bank, undo=set_bank, writes=writes, idempotent=True, rejected=["Closed"])
+    async with app.serve(set_bank, cache=100):
+        handles = [
+            await app.start(in_saga(partial(call, set_bank, SetBank(name, Bank("DE-new"))), fail=True))
+            for name in ibans
+        ]
+        assert await asyncio.gather(*map(get_outcome, handles)) == [UNDONE, STUCK]
+        (step,) = (await get_saga_report(handles[1])).steps
+    assert ibans == {"ada": "DE-old-ada", "bob": "DE-new"}
+    assert ("is closed" in step.error, "DE-old-bob" in step.error) == (True, False)
