@@ -117,7 +117,8 @@ def test_looked_up_before_a_repeat_without_a_lookup() -> None:
 def test_invalid_acts_on_path_is_rejected(path: str) -> None:
     """It could name nothing when a plan is checked."""
     assert refusal(acts_on=("wall/{wall}", path)) == [
-        f"acts_on {path!r} must be a path of literals and fields of Paint, such as 's3/{{bucket}}/{{key}}'"
+        f"acts_on {path!r} must be a path of literals and fields of Paint, such as 's3/{{bucket}}/{{key}}'. "
+        "It can use {wall}"
     ]
 
 
