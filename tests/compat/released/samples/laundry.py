@@ -49,7 +49,7 @@ async def get_program(name: str) -> str:
 
 
 @activity.defn
-async def rent_locker(name: str) -> str:
+async def hire_locker(name: str) -> str:
     _write(name, "rent")
     return _LOCKER
 
@@ -78,7 +78,7 @@ async def return_coins(name: str) -> None:
 
 
 @activity.defn
-async def print_ticket(name: str) -> None:
+async def print_laundry_slip(name: str) -> None:
     """Write without a declaration."""
     _write(name, "print")
 
@@ -95,7 +95,7 @@ undoable(
 )
 # Only a step without `max_provider_delay` leaves its last look to `rescind.LastLook`.
 undoable(
-    rent_locker,
+    hire_locker,
     undo=vacate_locker,
     lookup=find_locker,
     lookup_by_key=True,
@@ -130,7 +130,7 @@ class Wash:
                         await workflow.execute_activity(
                             call, name, start_to_close_timeout=timedelta(seconds=20)
                         )
-                        if call == "rent_locker":
+                        if call == "hire_locker":
                             raise ApplicationError("the locker is too small")
             self._has_called = True
             await workflow.wait_condition(lambda: self._is_withdrawn)
@@ -157,7 +157,7 @@ class _FileChannel:
 async def _run_worker(queue: str) -> None:
     plugin = RescindPlugin(ledger=os.environ["RESCIND_LEDGER_DSN"], sweeping=None, alerts=[_FileChannel()])
     client = await Client.connect(os.environ["TEMPORAL_ADDRESS"], plugins=[plugin])
-    activities = [set_program, rent_locker, vacate_locker, take_coins, return_coins, print_ticket]
+    activities = [set_program, hire_locker, vacate_locker, take_coins, return_coins, print_laundry_slip]
     async with Worker(client, task_queue=queue, workflows=[Wash], activities=activities):
         print(Path(sys.modules["rescind"].__file__ or "").parent, flush=True)  # noqa: T201  (signals readiness)
         await asyncio.Event().wait()

@@ -7,8 +7,8 @@ from tests.rescind.sagas import until
 
 _CALLS = {
     "restored": ["set_program"],
-    "undeclared": ["take_coins", "print_ticket"],
-    "late": ["rent_locker"],
+    "undeclared": ["take_coins", "print_laundry_slip"],
+    "late": ["hire_locker"],
 }
 
 
