@@ -92,14 +92,14 @@ def test_approved_run_commits_without_notice(application: Application, name: str
     assert count_notices(application, name) == (0, 0)
 
 
-@pytest.mark.release
+@pytest.mark.trial
 def test_run_that_is_not_fully_undone_notifies_operations(application: Application, name: str) -> None:
     with start_agent(application, name, "--steps", Http(400)) as process:
         decide(application, process, "approve", name, exit_code=3)
     assert (list_effects(application, name), count_notices(application, name)) == ({"message"}, (1, 1))
 
 
-@pytest.mark.release
+@pytest.mark.trial
 async def test_cancelled_run_is_undone_without_notice(application: Application, name: str) -> None:
     client = await Client.connect(application.environment["TEMPORAL_ADDRESS"])
     with start_agent(application, name, "--yes") as process:
@@ -108,7 +108,7 @@ async def test_cancelled_run_is_undone_without_notice(application: Application, 
     assert (list_effects(application, name), count_notices(application, name)) == (set(), (0, 0))
 
 
-@pytest.mark.release
+@pytest.mark.trial
 def test_notice_is_sent_after_the_command_and_the_worker_were_killed(
     idle_application: Application, name: str
 ) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.application import Application
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.trial
 
 RUNS = 200 if os.environ.get("RESCIND_SOAK") else 20
 AT_ONCE = 2

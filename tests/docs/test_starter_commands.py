@@ -158,7 +158,7 @@ def follow_example_page(
     check_documented_output(read_page("docs/example.md", with_graph=with_graph), printed)
 
 
-@pytest.mark.release
+@pytest.mark.trial
 def test_example_page_commands_print_documented_output_and_exit_codes(tmp_path: Path) -> None:
     with make_up(tmp_path) as environment:
         follow_example_page(
@@ -235,7 +235,7 @@ def plan_story(request: dict[str, Any]) -> dict[str, Any]:
     return {"steps": steps}
 
 
-@pytest.mark.release
+@pytest.mark.trial
 def test_stories_for_own_model_print_documented_output_and_leave_only_the_trip(tmp_path: Path) -> None:
     with make_up(tmp_path) as environment, scripted_model() as model:
         model.answers = [plan_story] * 3
@@ -250,7 +250,7 @@ def test_stories_for_own_model_print_documented_output_and_leave_only_the_trip(t
     assert not re.search(r"│ (\S*env.amber|\S*amber_settings|confirmed) +│", world)
 
 
-@pytest.mark.release
+@pytest.mark.trial
 def test_plans_and_agents(tmp_path: Path) -> None:
     """The plan is confirmed on a terminal, and the agent loop gets the whole catalogue."""
     branch = {"id": "branch", "tool": "git.create_branch", "arguments": BRANCH | {"branch": "env/red"}}

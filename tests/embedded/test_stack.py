@@ -111,6 +111,7 @@ def test_one_server_dies(tmp_path: Path) -> None:
     wait_until_gone(found)
 
 
+@pytest.mark.trial
 def test_server_is_restarted_if_its_port_is_taken_during_startup(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -133,6 +134,7 @@ def test_server_is_restarted_if_its_port_is_taken_during_startup(
     assert log.read_text().count("address already in use") == 1
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("name", ["temporal-http", "postgres"])
 def test_port_that_stays_taken_after_it_was_chosen_is_replaced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str

@@ -153,6 +153,7 @@ def list_items(folder: Path) -> set[str]:
     return {path.name for path in folder.iterdir() if not path.suffix}
 
 
+@pytest.mark.trial
 async def test_workflow_only_worker_completes_pending_step_and_undo(client, environment, tmp_path):
     """A worker without activities no longer polls its task queue, but still runs what 0.2.0 scheduled there."""
 

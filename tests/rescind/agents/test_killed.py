@@ -20,7 +20,7 @@ from tests.rescind.toy_world import WORLDS, Behaviour, World
 from tests.support.forked import kill_on_exit, start
 from tests.system.model.remote_state import served
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(500)]
+pytestmark = [pytest.mark.trial, pytest.mark.timeout(500)]
 
 
 @dataclass
@@ -115,7 +115,6 @@ async def test_on_the_way(worker: Mortal, model: Scripted, sagas: Sagas) -> None
     assert dict(world.makes) == dict.fromkeys("abcde", 1)
 
 
-@pytest.mark.trial
 async def test_on_the_way_back(worker: Mortal, model: Scripted, sagas: Sagas) -> None:
     """While all is taken back: nothing is left, and the model is not asked again."""
     world = deadly(worker, "after unmake b")

@@ -33,7 +33,7 @@ from tests.support.application import LEDGER_LOGIN
 from tests.support.commands import point_at
 from tests.support.databases import create_database
 
-pytestmark = pytest.mark.ci
+pytestmark = [pytest.mark.ci, pytest.mark.one_case]
 
 BOOKS: defaultdict[str, dict[str, str]] = defaultdict(dict)
 """What each workflow has had done, by idempotency key."""

@@ -16,7 +16,7 @@ from tests.rescind.mcp.proxies import (
     run_proxy,
 )
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.trial
 
 
 def list_writers(folder: Path) -> list[str]:

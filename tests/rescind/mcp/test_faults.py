@@ -73,6 +73,7 @@ async def test_kills_and_a_full_restart(user_environment: dict[str, str], tmp_pa
     assert not (folder / "c").exists()
 
 
+@pytest.mark.trial
 async def test_abandoned_writes_are_settled(proxy_environment: dict[str, str], tmp_path: Path) -> None:
     """The next proxy sends no write that had not taken effect, commits one that had, and recognizes its resend."""
     async with run_notes_proxy(proxy_environment, tmp_path) as proxy:

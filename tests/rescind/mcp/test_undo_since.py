@@ -27,7 +27,7 @@ from tests.rescind.mcp.proxies import (
 )
 from tests.rescind.mcp.upstreams import filesystem_server, git_server
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.trial
 
 CHANGES = 150 if os.environ.get("RESCIND_SOAK") else 12
 

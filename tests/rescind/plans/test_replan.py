@@ -26,7 +26,7 @@ from tests.rescind.toy_world import TOOLS
 
 __all__ = ["model", "one_model"]
 
-pytestmark = [pytest.mark.release, pytest.mark.usefixtures("plan_worker")]
+pytestmark = [pytest.mark.release, pytest.mark.usefixtures("plan_worker"), pytest.mark.one_case]
 
 ALLOWED = ["toy.make_thing", "toy.make_blind", "toy.make_deduplicated", "toy.count_things"]
 

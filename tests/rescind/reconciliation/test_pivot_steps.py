@@ -26,7 +26,7 @@ from tests.rescind.toy_world import TOOLS, World
 
 __all__ = ["site"]
 
-pytestmark = pytest.mark.release
+pytestmark = [pytest.mark.release, pytest.mark.one_case]
 
 KEYS = make_keys("first")
 KINDS = ["tool", "activity", "local activity", "remote", "nexus"]

@@ -84,7 +84,7 @@ async def test_lost_writes_are_restored_from_history(stack_environment: dict[str
         await _verify_journal(pair.dsn)
 
 
-@pytest.mark.release
+@pytest.mark.trial
 async def test_locks_order_and_approvers_are_restored(stack_environment: dict[str, str]) -> None:
     """No worker remembers the quick steps, whose requests are not in the history."""
     with run_replicated_ledger() as pair:
@@ -107,7 +107,8 @@ async def test_locks_order_and_approvers_are_restored(stack_environment: dict[st
         await _verify_journal(pair.dsn)
 
 
-@pytest.mark.parametrize("synchronous", [False, pytest.param(True, marks=pytest.mark.release)])
+@pytest.mark.trial
+@pytest.mark.parametrize("synchronous", [False, True])
 async def test_no_saga_of_a_surviving_worker_fails(
     stack_environment: dict[str, str], synchronous: bool
 ) -> None:
@@ -134,7 +135,7 @@ async def test_no_saga_of_a_surviving_worker_fails(
         await _verify_journal(pair.dsn)
 
 
-@pytest.mark.release
+@pytest.mark.trial
 async def test_call_whose_record_was_lost_in_failover_is_not_repeated(
     stack_environment: dict[str, str],
 ) -> None:
@@ -158,7 +159,7 @@ async def test_call_whose_record_was_lost_in_failover_is_not_repeated(
             await eventually(lambda: bank.pager.was_alerted(blind))
 
 
-@pytest.mark.release
+@pytest.mark.trial
 async def test_undetected_data_loss_is_reported_and_repaired_on_request(
     stack_environment: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -107,7 +107,7 @@ async def test_step_takes_the_declared_locks_if_every_patch_is_inactive(
     assert world.log == ["make a", "make b"]
 
 
-@pytest.mark.release
+@pytest.mark.trial
 @pytest.mark.timeout(900)
 async def test_none_of_300_queried_sagas_acts_under_a_lock_with_a_cache_of_4(
     sagas: Sagas, world: World, new_worker: NewWorker

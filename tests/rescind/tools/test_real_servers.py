@@ -21,7 +21,7 @@ from tests.support.real_servers import PASSWORD, USER, run_gitea, run_mailpit, r
 from tests.system.certificates.cloud import Buckets, Objects
 from tests.system.certificates.local_systems import BRANCH, Remote
 
-pytestmark = [pytest.mark.release, pytest.mark.usefixtures("unconfigured")]
+pytestmark = [pytest.mark.trial, pytest.mark.usefixtures("unconfigured")]
 
 
 @pytest.fixture(scope="module")

@@ -10,7 +10,7 @@ from tests.support.polling import wait_until
 from tests.support.postgres_cluster import DurablePostgres, run_replicated_ledger
 from tests.system.database.bank import STEPS, WAITING_FOR_STANDBY, Bank, run_bank
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.trial
 
 
 @pytest.fixture(scope="module")

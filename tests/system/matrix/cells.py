@@ -115,7 +115,7 @@ REQUIRED_OUTCOMES = {
 
 
 def compact(*, engine: bool) -> list[Cell]:
-    """A sample for the release checks, in which every trouble and every step occurs."""
+    """A sample for `make trials`, in which every trouble and every step occurs."""
     cells = [
         Cell(Step.SERVICE, Trouble.NONE),
         Cell(Step.CONTAINER, Trouble.NONE),

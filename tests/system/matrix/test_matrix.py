@@ -12,7 +12,7 @@ from tests.system.matrix.run import run_matrix
 from tests.system.matrix.table import summary, table
 from tests.system.matrix.verdict import Verdict
 
-pytestmark = pytest.mark.timeout(3600)
+pytestmark = [pytest.mark.trial, pytest.mark.timeout(3600)]
 
 CELLS = (soak if os.environ.get("RESCIND_SOAK") else compact)(engine=True)
 

@@ -31,7 +31,7 @@ from tests.support.application import LEDGER_LOGIN
 from tests.support.commands import point_at
 from tests.support.databases import create_database
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.trial, pytest.mark.timeout(1800)]
 
 KINDS = ["receipt"] * 150 + ["label"] * 50 + ["refund"] * 100
 """What fails in each order. The wait for a label expires, so those workflows need a reset."""
@@ -135,7 +135,6 @@ async def click(web: httpx.AsyncClient, verb: str, tool: str) -> None:
     (await submit_bulk(web, preview, timeout=900)).raise_for_status()
 
 
-@pytest.mark.one_case
 @pytest.mark.parametrize("way", ["commands", "console"])
 async def test_three_actions_end_an_outage(stack_environment: dict[str, str], way: str) -> None:
     admin_dsn, dsn = create_database(stack_environment)

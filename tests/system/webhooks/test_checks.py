@@ -44,7 +44,7 @@ async def check(tmp_path, stack_environment):
     return run
 
 
-@pytest.mark.one_case
+@pytest.mark.trial
 @pytest.mark.parametrize("recipe", ["PayBySignal", "PayByPolling", "PayByCompletion"])
 async def test_recipe_passes_check_saga(check, recipe):
     results = await check(recipe, *(fault.name for fault in Fault))

@@ -30,7 +30,7 @@ from tests.rescind.recovery.conftest import look_once
 from tests.rescind.sagas import Sagas, eventually, until
 from tests.support.cases import one_quick
 
-pytestmark = pytest.mark.ci
+pytestmark = [pytest.mark.ci, pytest.mark.one_case]
 
 DEADLINE = 20
 """The deadline in seconds of a call whose response is lost."""

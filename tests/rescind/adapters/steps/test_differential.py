@@ -150,18 +150,18 @@ def configure_worker(kind: str, stack: ExitStack) -> dict[str, Any]:
     ("worker", "names"),
     [
         pytest.param("threads", CHEAPEST, id="cheapest"),
-        pytest.param("threads", COMMON - CHEAPEST, id="common", marks=pytest.mark.release),
-        pytest.param("one thread and a codec", ON_ONE_THREAD, id="one thread", marks=pytest.mark.release),
-        pytest.param("threads", OTHERS, id="others", marks=pytest.mark.release),
+        pytest.param("threads", COMMON - CHEAPEST, id="common", marks=pytest.mark.trial),
+        pytest.param("one thread and a codec", ON_ONE_THREAD, id="one thread", marks=pytest.mark.trial),
+        pytest.param("threads", OTHERS, id="others", marks=pytest.mark.trial),
         pytest.param(
             "one thread and a codec",
             {"queued_for_a_thread", "timeout_after_an_error"},
             id="waits",
-            marks=pytest.mark.release,
+            marks=pytest.mark.trial,
         ),
-        pytest.param("processes", {"process_pool"}, id="processes", marks=pytest.mark.release),
-        pytest.param("quick", COMMON_QUICK, id="common quick", marks=pytest.mark.release),
-        pytest.param("quick", OTHER_QUICK, id="other quick", marks=pytest.mark.release),
+        pytest.param("processes", {"process_pool"}, id="processes", marks=pytest.mark.trial),
+        pytest.param("quick", COMMON_QUICK, id="common quick", marks=pytest.mark.trial),
+        pytest.param("quick", OTHER_QUICK, id="other quick", marks=pytest.mark.trial),
     ],
 )
 async def test_programs_differ_only_as_listed(app: App, worker: str, names: set[str]) -> None:

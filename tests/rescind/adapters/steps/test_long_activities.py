@@ -108,7 +108,7 @@ async def wait_until_blocked(handle: Handle, activity_type: str) -> None:
     await until(is_blocked, within=90)
 
 
-@pytest.mark.release
+@pytest.mark.trial
 @pytest.mark.parametrize(
     ("options", "has_lookup"),
     [
@@ -130,7 +130,7 @@ async def test_retry_starts_promptly_but_undo_waits_for_running_attempt(
     assert job.resumed_from == ["checkpoint"]
 
 
-@pytest.mark.release
+@pytest.mark.trial
 async def test_other_steps_wait_and_keep_their_checkpoint(app: App) -> None:
     job = Export(writes_late=False)
     job.declare(lookup=job.find, idempotent=False)
