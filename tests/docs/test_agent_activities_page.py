@@ -62,7 +62,7 @@ async def test_loop_stops_once_a_step_is_in_doubt(loop, stack_environment) -> No
     replace_text(loop / "loop.py", "lookup_by_key=True,", "")
     replace_text(loop / "loop.py", '"calls": [],', '"calls": [["SendReceipt", {"order": "43"}]],')
     printed = run_command(
-        sys.executable, "loop.py", "43", "lamp", cwd=loop, env=stack_environment, exit_code=70
+        sys.executable, "loop.py", "43", "lamp", cwd=loop, env=stack_environment, exit_code=1
     )
     client = await Client.connect(stack_environment["TEMPORAL_ADDRESS"])
     report = await get_saga_report(client.get_workflow_handle("loop-43"))
