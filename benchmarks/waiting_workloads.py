@@ -60,7 +60,7 @@ undoable(
     lookup=find_debit,
     idempotent=True,
     max_provider_delay=timedelta(0),
-    **new_keywords(lookup_by_key=False),
+    **new_keywords(lookup_by_key=False, creates=True),
 )
 
 ACTIVITIES = (book, cancel, capture, debit)

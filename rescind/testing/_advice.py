@@ -3,12 +3,18 @@
 from rescind._core.adapters._activity_adapter import get_adapter
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from rescind._core.adapters._step_kind import get_step_kind, has_state
+from rescind._core.adapters._writes import CreateNamed, GetOrCreate, Increment, Overwrite
 from rescind._core.contract._models import Repeat
 from rescind._core.contract._tool import AnyTool
 
 _NARROW_UNDO = "make the compensation remove only what its own call wrote"
 _RAISE = "Check the response's status, as with `raise_for_status()`, and let the error propagate"
 _SEARCH_BY_KEY = "make the lookup search by the idempotency key"
+_EQUAL_NAMES = "the name must be equal for all calls on one record, and the lookup must search by it"
+_REPEATABLE_UNDO = (
+    "Send `idempotency_key()` from the compensation and declare `undo_idempotent=True`. Otherwise declare "
+    "`undoes_remainder=True` if it undoes only what remains"
+)
 _WAIT_LONGER = "If the provider only needs longer, raise `verify_within` and `patience`"
 
 
@@ -54,7 +60,7 @@ def explain_missed_effect(tool: AnyTool) -> str:
     statement = (
         f"`max_provider_delay` of {delay:g} s is too short" if delay else "`max_provider_delay` is missing"
     )
-    return get_step_kind(tool).note_exclusions(
+    return get_step_kind(tool).adapt_advice(
         tool,
         f"The lookup missed the effect. If the provider's reads lag, {statement}: declare its longest delay. "
         "Otherwise make the lookup search for what the call writes, and check that the call stores what it searches by",
@@ -85,16 +91,27 @@ def explain_broad_lookup() -> str:
     )
 
 
+def explain_lookup_of_any_record(tool: AnyTool) -> str:
+    """Advise on a lookup by name that finds an earlier call's record, although each call makes its own."""
+    return get_step_kind(tool).adapt_advice(
+        tool,
+        "The lookup is too broad. Store the idempotency key with the record, search by it, and declare "
+        "`writes=Create(...)`. If the provider cannot store a key, compare every argument and return the newest match",
+    )
+
+
 def explain_writing_lookup() -> str:
     """Advise on a lookup that found an effect before the call, perhaps by making it."""
     return "Make the lookup only read, and search by the key alone. It must not send the call's request again"
 
 
-def explain_lookup_beyond_key() -> str:
-    """Advise on a lookup that reads the key, but finds an effect which has another."""
-    return (
+def explain_lookup_beyond_key(tool: AnyTool) -> str:
+    """Advise on a lookup that is declared to search by key, but finds an effect which has another."""
+    return get_step_kind(tool).adapt_advice(
+        tool,
         "The lookup does not search by the key alone. Compare the key of each record, and check that the provider "
-        "knows the filter. If the lookup is meant to search by an argument too, declare `lookup_by_key=False`"
+        "knows the filter. If it is meant to search by a name, declare `writes=CreateNamed(...)` or "
+        "`writes=GetOrCreate(...)`",
     )
 
 
@@ -166,14 +183,23 @@ def explain_undeclared_failure() -> str:
 
 
 def explain_unrepeated_undo(tool: AnyTool | None) -> str:
-    """Advise on a compensation that was not repeated after its response was lost."""
-    advice = (
-        "The compensation never returned and was not repeated, so an operator is alerted to check its work. "
-        "Send `idempotency_key()` from the compensation and declare `undo_idempotent=True`. Otherwise declare "
-        "`undoes_remainder=True` if it undoes only what remains, or `authoritative_lookup=True` if it makes a single "
-        "write and the step has a lookup that is always current"
-    )
-    return get_step_kind(tool).note_exclusions(tool, advice) if tool else advice
+    """Advise on a compensation that did not return, and was not repeated, after its response was lost."""
+    problem = "The compensation never returned, so an operator is alerted to check its work"
+    if tool is None:
+        return f"{problem}. {_REPEATABLE_UNDO}"
+    kind = get_step_kind(tool)
+    if tool.undoes_remainder or kind.is_undo_idempotent:
+        option = "undoes_remainder" if tool.undoes_remainder else "undo_idempotent"
+        return (
+            f"{problem}. `{option}` says that a repeat succeeds, but it failed. Let the compensation return if nothing "
+            "is left to undo, as after a 404"
+        )
+    advice = f"{problem}. {_REPEATABLE_UNDO}"
+    if tool.lookup and not (has_state(tool) or tool.authoritative_lookup):
+        advice += (
+            ", or `authoritative_lookup=True` if it makes a single write and the lookup is always current"
+        )
+    return kind.adapt_advice(tool, advice)
 
 
 def explain_ineffective_undo(tool: AnyTool | None) -> str:
@@ -273,7 +299,7 @@ def explain_wrong_recovered_result() -> str:
     return (
         "After the lost response, the retry or the lookup gave another result than the first call, so the undo missed "
         "the effect. Make both return what that call would have returned. To restore a previous value, declare "
-        "`state=` and `restores=`, because a retry reads the new one"
+        "`writes=Overwrite(...)`, because a retry reads the new one"
     )
 
 
@@ -310,56 +336,70 @@ def explain_lost_work(tool: AnyTool, *, is_from_saga: bool = True) -> str:
 
     The ledger can protect an effect by its ID only if a saga created it.
     """
+    kind = get_step_kind(tool)
+    if _takes_named_kinds(tool):
+        return f"{_choose_kind_of_shared_record(tool)}. Or {_NARROW_UNDO}"
     if tool.effect_id and is_from_saga:
         return f"`effect_id` is false: it must return one ID for all calls that share an effect. Or {_NARROW_UNDO}"
-    by_id = get_step_kind(tool).note_exclusions(tool, ", declare `effect_id`") if is_from_saga else ""
-    if get_step_kind(tool).is_transactional:  # its lookup is fixed
+    by_id = kind.adapt_advice(tool, ", declare `effect_id`") if is_from_saga else ""
+    if kind.is_transactional:  # its lookup is fixed
         return f"Return whether the step created its row, and spare any other{by_id}, or {_NARROW_UNDO}"
-    if not _is_activity(tool):
-        return f"Return a result with `changed=False` if the effect already exists{by_id}, or {_NARROW_UNDO}"
-    if has_state(tool):
-        return f"Pass the old value to the compensation with `restores=`, or {_NARROW_UNDO}"
-    if tool.lookup is None:
-        problem = "`creates=True` is false" if get_step_kind(tool).creates else "A lookup is missing"
-        return (
-            f"{problem}. Declare a lookup that finds an existing effect, with `lookup_by_key=False`{by_id}, "
-            f"or {_NARROW_UNDO}"
-        )
-    return (
-        "The lookup did not show that the effect existed before the call. Make it search by the arguments and "
-        f"declare `lookup_by_key=False`{by_id}, or {_NARROW_UNDO}"
-    )
+    return f"Return a result with `changed=False` if the effect already exists{by_id}, or {_NARROW_UNDO}"
 
 
 def explain_lost_work_without_call(tool: AnyTool) -> str:
     """Advise on a step whose request was lost, and whose compensation removed another call's effect."""
-    if tool.undo_if_unsure:
+    if tool.undo_if_unsure and not has_state(tool):
         return (
             "`undo_if_unsure=True` is false: the compensation is not harmless after a call without effect. "
             f"Replace the option with a lookup, or {_NARROW_UNDO}"
         )
-    if _is_activity(tool):
-        return (
-            "`lookup_by_key=True` does not hold: the lookup finds the effect of another call. Declare "
-            f"`lookup_by_key=False`, or {_SEARCH_BY_KEY}"
-        )
-    return (
-        f"The lookup finds the effect of another call. Store `call.key` with the effect and {_SEARCH_BY_KEY}"
-    )
+    if not _is_activity(tool):
+        return f"The lookup finds the effect of another call. Store `call.key` with the effect and {_SEARCH_BY_KEY}"
+    lookup = get_step_kind(tool).lookup
+    return explain_lookup_beyond_key(tool) if lookup and lookup.is_keyed else explain_lost_work(tool)
 
 
 def explain_shared_record(tool: AnyTool) -> str:
     """Advise on a compensation that removed or overwrote a record on which a later saga had committed."""
+    if _takes_named_kinds(tool):
+        return _choose_kind_of_shared_record(tool)
     if tool.effect_id:
         return (
             "`effect_id` is false: it must return one ID for all calls that share a record. For a value that the call "
-            "overwrites, name the record in `acts_on`, and declare `detect_conflicts=True`"
+            "overwrites, name the record in `acts_on`, and declare `lock=True`"
         )
-    problem = "`detect_conflicts=False` is false, because both" if tool.detect_conflicts is False else "Both"
-    return (
-        f"{problem} sagas rely on one record, and nothing tells Rescind so. If the call gets or creates it, declare "
-        "`effect_id`. If it overwrites a value, name the record in `acts_on`, and declare `detect_conflicts=True`"
+    return get_step_kind(tool).adapt_advice(
+        tool,
+        "Both sagas rely on one record, and nothing tells Rescind so. If the call gets or creates it, declare "
+        "`effect_id`. If it overwrites a value, name the record in `acts_on`, and declare `detect_conflicts=True`",
     )
+
+
+def _choose_kind_of_shared_record(tool: AnyTool) -> str:
+    """Say which kind fits a call whose repeat, under another key, has acted on the same record."""
+    kind = get_step_kind(tool)
+    unchanged = "`writes=GetOrCreate(...)` if the call leaves an existing record unchanged"
+    replaced = "`writes=Overwrite(...)` if the call replaces what is there"
+    match kind.writes:
+        case Overwrite():
+            advice = (
+                "The name must be equal for all calls on one record, `state` must return all that the call "
+                "overwrites, and the compensation must restore that"
+            )
+        case GetOrCreate():
+            advice = f"Declare {replaced}. Otherwise {_EQUAL_NAMES}"
+        case CreateNamed():
+            advice = f"Declare {unchanged}, or {replaced}. Otherwise {_EQUAL_NAMES}"
+        case Increment():
+            advice = (
+                "A second equal call added nothing, so the amounts cannot be undone in any order. If the call computes "
+                "its amount from the present value, declare `writes=Overwrite(...)` on that value. If it adds to a "
+                "set, declare `writes=GetOrCreate(...)`"
+            )
+        case _:
+            advice = f"A second equal call made no record of its own. Declare {unchanged}, or {replaced}"
+    return kind.adapt_advice(tool, advice)
 
 
 def explain_undo_of_both(_tool: AnyTool) -> str:
@@ -369,32 +409,31 @@ def explain_undo_of_both(_tool: AnyTool) -> str:
 
 def explain_second_effect(tool: AnyTool) -> str:
     """Advise on a repeated call that had an effect of its own, which its undo left behind."""
+    kind = get_step_kind(tool)
+    if kind.lookup and not kind.lookup.is_keyed:
+        problem = (
+            "Each call has an effect of its own, but the declaration lets a repeat share the earlier one"
+        )
+        advice = f"{problem}. Declare `writes=Create(...)`, and {_SEARCH_BY_KEY}"
+        if not isinstance(kind.writes, CreateNamed):
+            advice += ". If the provider cannot store a key, declare `writes=CreateNamed(...)`"
+        return kind.adapt_advice(tool, advice)
     if tool.effect_id:
         return "`effect_id` is false: it must return different IDs, or None, for calls with separate effects"
-    if (
-        _is_activity(tool)
-        and tool.lookup
-        and is_idempotent(tool)
-        and not get_step_kind(tool).is_transactional
-    ):
-        return get_step_kind(tool).note_exclusions(
-            tool,
-            "`idempotent=True` and a lookup that finds an earlier call's effect state that the call adds nothing. "
-            f"If it does, {_SEARCH_BY_KEY} and declare `lookup_by_key=True`",
-        )
     return "Make the compensation remove the effect of its own call"
 
 
 def explain_shared_effect(tool: AnyTool) -> str:
     """Advise on a repeated call that was escalated, although no work was lost."""
-    if not _is_activity(tool) or tool.effect_id or get_step_kind(tool).is_transactional:
+    kind = get_step_kind(tool)
+    if kind.lookup and kind.lookup.is_keyed:
         return ""
-    remedy = (
-        "`effect_id`, or a lookup by key with `lookup_by_key=True`"
-        if tool.lookup
-        else "A lookup that finds an existing effect, with `lookup_by_key=False` and `effect_id`"
-    )
-    return get_step_kind(tool).note_exclusions(tool, f"{remedy}, would avoid the alert.")
+    if not _takes_named_kinds(tool) or tool.effect_id or has_state(tool):
+        return ""
+    advice = "If a second call succeeds on the same record, `writes=GetOrCreate(...)` would avoid the alert."
+    if isinstance(kind.writes, CreateNamed):
+        advice += ' If it fails with "already exists", so would listing that error as a decline.'
+    return kind.adapt_advice(tool, advice)
 
 
 def explain_other_instance(tool: AnyTool) -> str:
@@ -404,6 +443,10 @@ def explain_other_instance(tool: AnyTool) -> str:
     if tool.system:
         return "`system` is false, because it returns the same name for both instances. Include what differs"
     return "`system` is missing. Declare a function that names the account, region or host"
+
+
+def _takes_named_kinds(tool: AnyTool) -> bool:
+    return _is_activity(tool) and not get_step_kind(tool).is_transactional
 
 
 def _is_activity(tool: AnyTool) -> bool:

@@ -114,7 +114,7 @@ async def _wait_until_found(step: StepHarness, lags: list[str]) -> LookupResult:
     if stale_at and stale_at > called_at + declared:
         delay = _describe_delay("max_provider_delay", declared)
         lags.append(
-            f"{get_step_kind(step.tool).note_exclusions(step.tool, delay)}: the lookup needed "
+            f"{get_step_kind(step.tool).adapt_advice(step.tool, delay)}: the lookup needed "
             f"{time.monotonic() - called_at:.1f} s to find the call, so after a lost response the call would be "
             "repeated or its effect left behind. Declare the provider's longest delay, or read consistently"
         )

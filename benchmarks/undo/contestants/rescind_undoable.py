@@ -57,6 +57,7 @@ def declare_activity(collection: str, offer: VendorCapabilities, **more: Any) ->
 
     if offer.has_lookup:
         more |= {"lookup": find, "lookup_by_key": offer.offers != "change"}
+        more |= {"creates": not more["lookup_by_key"]}  # its undo itself checks for a later change
     else:
         more |= {"detect_conflicts": False} if offer.offers == "add" else {"creates": True}
     undoable(

@@ -130,10 +130,17 @@ def format_advice(tool: AnyTool, errors: Sequence[OwnError | None]) -> str:
     if all(errors) and 0 < len(known) <= _MAX_ADVISED_TYPES:
         remedies.append(_format_declaration(tool, known))
     if not tool.lookup:
-        remedies.append("declare lookup= with a function that finds the call's effect")
+        remedies.append(_format_lookup_advice(tool))
     if not remedies:
         return ""
     return ADVICE_PREFIX + "; otherwise ".join(remedies)
+
+
+def _format_lookup_advice(tool: AnyTool) -> str:
+    kind = get_step_kind(tool)
+    write = "Increment" if tool.detect_conflicts is False else "Create"
+    option = "lookup=" if kind is TOOL_KIND else f"writes={write}(lookup=...)"
+    return kind.adapt_advice(tool, f"declare {option} with a function that finds the call's effect")
 
 
 def _format_declaration(tool: AnyTool, errors: Sequence[OwnError]) -> str:

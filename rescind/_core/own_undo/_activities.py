@@ -21,7 +21,7 @@ from typing import Any, cast
 from temporalio import activity
 
 from rescind._core.adapters._lookup import parse_baseline
-from rescind._core.adapters._step_kind import get_step_kind, is_remote_tool
+from rescind._core.adapters._step_kind import NAMING_OPTIONS, get_step_kind, is_remote_tool
 from rescind._core.contract._models import Grade, Restoration
 from rescind._core.contract._tool import AnyTool
 from rescind._core.contract._tool_names import format_tool_name
@@ -188,7 +188,7 @@ def add_overlap_doubt(tool: AnyTool, admission: UndoGo, restoration: Restoration
     return Restoration.unverified(
         f"the workflow also called {name}, and nothing proves that this call was for another effect, so check that "
         "the step was not undone twice. "
-        + get_step_kind(tool).note_exclusions(tool, "Declare effect_id= to tell such calls apart")
+        + get_step_kind(tool).adapt_advice(tool, f"Declare {NAMING_OPTIONS} to tell such calls apart")
     )
 
 

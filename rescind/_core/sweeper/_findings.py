@@ -166,7 +166,10 @@ def _advise_on_stalled_step(saga: str, cause: Wait, pivot: str | None) -> str:
     fix = "fix the cause to let the saga continue"
     if pivot and step and step != pivot:
         hold = format_command("rescind", "hold", saga, step, options=("--for", "30m"))
-        fix += f". Or run `{hold}` and, only if that succeeds, do the work manually and confirm it"
+        fix += (
+            f". Or run `{hold}` before you do the work manually and confirm it. That command says whether you may "
+            "begin, or must first check what the failed attempts have done"
+        )
     action = _advise(fix, "cancel the workflow to undo the saga", pivot)
     if step and cause.attempts:
         action += format_stall_advice(cause.last_error or "", is_remote=is_remote_tool(cause.activity))

@@ -227,7 +227,7 @@ class _Trial:
                 return None
             if unused.finding is Finding.OWN_EFFECT:
                 why = "with a key that no call has sent, the lookup found the call's effect"
-                return LookupMistake(why, _advice.explain_lookup_beyond_key())
+                return LookupMistake(why, _advice.explain_lookup_beyond_key(self.tool))
         if not can_repeat:
             return None
         receipts = list[Receipt[Any, Any]]()

@@ -129,7 +129,7 @@ def test_most_specific_listed_error_type_decides_and_other_errors_prove_nothing(
     assert [(error, tool.proves(error)) for error, _ in cases] == cases
 
 
-LOOKUP = {"lookup": lambda: None, "lookup_by_key": False}
+LOOKUP = {"lookup": lambda: None, "lookup_by_key": False, "creates": True}
 
 
 @pytest.mark.parametrize(

@@ -39,6 +39,7 @@ from rescind._core.contract._stored_texts import read_advice
 from rescind.evidence import REFUSED, Refused, Unproven
 from tests.rescind.adapters.steps.conftest import isolated_declarations  # noqa: F401  (an autouse fixture)
 from tests.rescind.worker.provider import ERRORS, OPTIONS, ModelRetry, RpcError, TrackerError, declare
+from tests.rescind.worker.script import unwrap_lookup
 
 
 def chain(*errors: str | BaseException) -> Any:
@@ -59,14 +60,22 @@ def declare_step(words: str) -> Any:
         return declare(kind, **{option[1:]: option[0] == "+" for option in options})
     service = "Bank" if kind == "nexus" else None
     undoable_remote(
-        "Charge", service=service, undo="Refund", lookup="Find", idempotent=True, undo_idempotent=True
+        "Charge",
+        service=service,
+        undo="Refund",
+        lookup="Find",
+        creates=True,
+        idempotent=True,
+        undo_idempotent=True,
     )
     return find_remote_declaration(service, "Charge", "bank").tool
 
 
 def list_options(advice: str) -> str:
     """Reduce advice to the code that it names. A bare `rejected=` asks for an exception of the author's own."""
-    return " ".join(re.findall(r"\w+=(?:[\w.]*\w|\[.*?\])?|evidence\.\w+|`\w+`", advice)).replace('"', "")
+    return " ".join(
+        re.findall(r"\w+=(?:[\w.]*\w|\[.*?\])?|evidence\.\w+|`\w+`", unwrap_lookup(advice))
+    ).replace('"', "")
 
 
 HTTPX = "HTTPError HTTPStatusError RequestError TransportError TimeoutException NetworkError"

@@ -23,7 +23,12 @@ from tests.rescind.adapters.steps.conftest import isolated_declarations  # noqa:
 
 def declare(lookup: Any, *, lookup_by_key: bool = False) -> tuple[Any, Call[Any]]:
     tool = undoable(
-        Bank.charge, undo=lambda: None, lookup=lookup, idempotent=False, lookup_by_key=lookup_by_key
+        Bank.charge,
+        undo=lambda: None,
+        lookup=lookup,
+        idempotent=False,
+        lookup_by_key=lookup_by_key,
+        creates=True,
     )
     return tool, Call[tool.request_type](
         request=tool.request_type(customer="ada"), key="rsc-1", undo_key="rsc-2"
@@ -69,7 +74,7 @@ async def test_remote_lookup_is_wrapped_only_with_exactly_the_wrappers_fields(
     async def invoke(*_: Any) -> Any:
         return value
 
-    undoable_remote("pay", undo="refund", lookup="find", idempotent=True, undo_idempotent=True)
+    undoable_remote("pay", undo="refund", lookup="find", creates=True, idempotent=True, undo_idempotent=True)
     tool = REMOTE_DECLARATIONS["remote.pay"].build_tool(invoke)
     found = await tool.lookup(Call[tool.request_type](request=tool.request_type(), key="1", undo_key="2"))
     assert ((found.result.value, found.partial) if isinstance(found, Applied) else type(found)) == expected
@@ -141,6 +146,6 @@ def supply_session(function: Any) -> Any:
     ],
 )
 def test_parameter_that_would_receive_another_argument_is_refused(option, function, is_refused):
-    options = {option: function} | ({"lookup_by_key": False} if option == "lookup" else {})
+    options = {option: function} | ({"lookup_by_key": False, "lock": True} if option == "lookup" else {})
     with pytest.raises(ToolRefused, match="gets 'customer'") if is_refused else nullcontext():
         undoable(Payments.charge, undo=lambda: None, idempotent=True, acts_on=("orders/{order}",), **options)

@@ -76,7 +76,15 @@ STATED = {"idempotent": True, "undo_idempotent": True, "creates": True}
 
 @pytest.mark.parametrize("kind", [Payments, OtherPayments])
 async def test_every_function_runs_on_the_registered_instance(kind: type[Payments]) -> None:
-    undoable(Payments.charge, idempotent=True, lookup_by_key=False, version=2, rejected=[KeyError], **METHODS)
+    undoable(
+        Payments.charge,
+        idempotent=True,
+        lookup_by_key=False,
+        creates=True,
+        version=2,
+        rejected=[KeyError],
+        **METHODS,
+    )
     payments, run = kind(), ActivityEnvironment().run
     tool, _ = (build_undoable_tools([instance.charge])[0] for instance in (payments, kind()))
     call = Call[tool.request_type](request={"order": "o-1"}, key="key", undo_key="undo-key")

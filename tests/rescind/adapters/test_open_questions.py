@@ -8,6 +8,7 @@ import httpx
 import pytest
 from temporalio import activity
 
+import rescind
 from rescind import NON_RETRYABLE, Repeat, Risk, ToolRefused, idempotency_key, undoable, undoable_remote
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
@@ -29,9 +30,11 @@ async def erase_with_key(name: str) -> str:
     return idempotency_key()
 
 
+@activity.defn
 async def find_by_name(name: str) -> str | None: ...
 
 
+@activity.defn
 async def find_by_key() -> str | None:
     return idempotency_key()
 
@@ -83,9 +86,10 @@ def database(**options: Any) -> None:
 QUESTIONS = {
     "call": "whether the call can be repeated",
     "undo": "whether the undo can be repeated",
+    "rows": "for a plain insert",
     "write": "so that its undo cannot remove",
-    "rows": "whether sagas can share",
-    "lookup": "what the lookup can find",
+    "lookup": "what its lookup can find",
+    "name": "needs the record's name",
     "position": "arguments by position",
     "catch_all": "can also raise after its write",
 }
@@ -106,10 +110,11 @@ def list_problems(declare: Any, options: dict[str, Any]) -> list[str]:
 CALL, UNDO, WRITE = {"idempotent": False}, {"undo_idempotent": False}, {"creates": True}
 ALL = CALL | UNDO | WRITE
 IDEMPOTENT, KEYED_UNDO = {"idempotent": True}, {"undo": erase_with_key}
-BY_NAME = {"lookup": find_by_name, "lookup_by_key": False}
+UNNAMED = {"lookup": find_by_name, "lookup_by_key": False}
+EFFECT_ID = {"effect_id": lambda args, _: args.name}
+BY_NAME = UNNAMED | EFFECT_ID
 RESOURCE = {"acts_on": ("records/{name}",)}
 STATE, LOCK = RESOURCE | {"state": read_value}, RESOURCE | {"lock": True}
-EFFECT_ID = {"effect_id": lambda args, _: args.name}
 IRREVERSIBLE = {"undo": None, "risk": Risk.HIGH}
 
 CASES = {
@@ -141,7 +146,7 @@ CASES = {
         (local, IDEMPOTENT | WRITE | {"undo": "erase_with_key"}, "undo"),
         (local, WRITE | KEYED_UNDO | {"repeat": Repeat.DEDUPLICATED}, ""),
         (remote, IDEMPOTENT | WRITE, "undo"),
-        (remote, IDEMPOTENT | {"lookup": "find"}, "undo"),
+        (remote, IDEMPOTENT | EFFECT_ID | {"lookup": "find"}, "undo"),
         (remote, CALL | WRITE | {"undoes_remainder": True}, ""),
     ],
     "write": [
@@ -160,7 +165,6 @@ CASES = {
             ]
         ),
         (local, CALL | RESOURCE | BY_NAME, ""),
-        (remote, CALL | UNDO | RESOURCE | {"lookup": "find"}, ""),
         (tool, RESOURCE | BY_NAME, "write"),
         (tool, RESOURCE | BY_NAME | WRITE, ""),
         (database, {}, "rows"),
@@ -183,7 +187,25 @@ CASES = {
                 ({"lookup": find_only_record, "lookup_by_key": True}, ""),
             ]
         ),
-        (remote, CALL | UNDO | {"lookup": "find"}, ""),  # a remote lookup is by name by default
+    ],
+    "name": [
+        *(
+            (declare, CALL | UNDO | UNNAMED | options, expected)
+            for declare in (local, remote)
+            for options, expected in [
+                ({}, "name"),
+                (RESOURCE, "name"),
+                (RESOURCE | {"detect_conflicts": True}, "name"),
+                (EFFECT_ID, ""),
+                (LOCK, ""),  # the options of `CreateNamed`
+                (WRITE, ""),
+                ({"detect_conflicts": False}, ""),
+                ({"retired": True}, ""),
+            ]
+        ),
+        (tool, UNNAMED, "name"),
+        (local, UNNAMED | IRREVERSIBLE, ""),
+        (remote, CALL | UNDO | {"lookup": "find"}, "name"),  # a remote lookup is by name by default
     ],
     "position": [
         (local, CALL | BY_NAME | {"lookup": find_by_value}, "position"),
@@ -228,11 +250,11 @@ CASES = {
         (local, IRREVERSIBLE | {"lookup": find_by_name, "rejected": [Exception]}, "lookup catch_all"),
     ],
     "several": [
-        (local, {}, "call undo write"),
+        (local, {}, "call write"),
         (local, {"lookup": find_by_value, "refused": [Exception]}, "call lookup position catch_all"),
-        (tool, {"refused": [Exception]}, "undo catch_all write"),
-        (remote, {"rejected": [Exception]}, "call undo catch_all write"),
-        (database, {"rejected": [Exception]}, "catch_all rows"),
+        (tool, {"refused": [Exception]}, "write catch_all"),
+        (remote, {"rejected": [Exception]}, "call write catch_all"),
+        (database, {"rejected": [Exception]}, "rows catch_all"),
     ],
 }
 
@@ -253,7 +275,7 @@ def test_declaration_is_registered_only_without_an_open_question(
 
 @pytest.mark.parametrize(
     ("declare", "questions"),
-    [(local, "call undo write"), (tool, "undo write"), (remote, "call undo write"), (database, "rows")],
+    [(local, "call write"), (tool, "write"), (remote, "call write"), (database, "rows")],
 )
 @pytest.mark.parametrize(
     ("mistake", "option"),
@@ -277,41 +299,39 @@ def test_answer_must_be_true_or_false(declare: Any, option: str) -> None:
     assert option in problem
 
 
-def list_examples(declare: Any, **options: Any) -> list[str]:
+def list_kinds(declare: Any, **options: Any) -> list[Any]:
+    """Return the kinds that a refusal offers."""
     with pytest.raises(ToolRefused) as refused:
         declare(**options)
-    return re.findall(r"^ +(undoable\w*\(.*)$", str(refused.value), re.MULTILINE)
+    names = {name: getattr(rescind, name) for name in rescind.__all__} | globals() | {"read": read_value}
+    return [eval(kind, names) for kind in re.findall(r"(?m)^ +writes=(.*?) +#", str(refused.value))]
 
 
-@pytest.mark.parametrize("declare", [local, tool, remote])
-@pytest.mark.parametrize("index", range(4), ids=["new record", "counter", "get-or-create", "overwrite"])
-def test_example_for_each_kind_of_write_is_accepted(declare: Any, index: int) -> None:
-    examples = list_examples(declare)
-    assert len(examples) == 4
-    # No answer about returned errors is safe to copy, so the examples leave that question to the author.
-    eval(examples[index].replace("undoable_tool(write,", "undoable_tool(write, failed_if=lambda _: False,"))
-    assert len(UNDOABLE_ACTIVITIES) + len(REMOTE_DECLARATIONS) == 1
+async def restore(name: str, old: str) -> None: ...
 
 
-@pytest.mark.parametrize("index", range(4))
-def test_example_for_a_nexus_operation_is_accepted(index: int) -> None:
-    eval(list_examples(lambda **options: remote(service="Records", parameters=["input"], **options))[index])
-    assert [each.service for each in REMOTE_DECLARATIONS.values()] == ["Records"]
+@pytest.mark.parametrize(("declare", "count"), [(local, 5), (tool, 5), (remote, 4)])
+def test_each_kind_that_a_refusal_offers_is_accepted(declare: Any, count: int) -> None:
+    kinds = list_kinds(declare)
+    assert len({type(kind) for kind in kinds}) == count
+    for kind in kinds:
+        options = {"undo": restore} if isinstance(kind, rescind.Overwrite) else {}
+        if declare is remote and isinstance(kind, rescind.Create | rescind.Increment):
+            options = {"lookup_by_key": True}
+        assert list_problems(declare, CALL | options | {"writes": kind}) == []
+        UNDOABLE_ACTIVITIES.clear()
+        REMOTE_DECLARATIONS.clear()
+
+
+@pytest.mark.parametrize("declare", [local, remote])
+def test_lookup_by_name_is_offered_the_named_kinds_with_that_lookup(declare: Any) -> None:
+    kinds = list_kinds(declare, **CALL | UNNAMED)
+    assert [(type(kind), kind.lookup) for kind in kinds] == [
+        (rescind.CreateNamed, find_by_name),
+        (rescind.GetOrCreate, find_by_name),
+    ]
 
 
 def test_agents_tool_cannot_be_retired_past_the_questions() -> None:
     with pytest.raises(ToolRefused, match="retired"):
         undoable_tool(write, undo=erase, retired=True)
-
-
-def test_remote_examples_name_the_arguments_that_they_read() -> None:
-    """A remote step's functions first run after its call, so acceptance alone would not show this."""
-    *_, get_or_create, overwrite = list_examples(remote)
-    eval(get_or_create)
-    built = REMOTE_DECLARATIONS.pop("remote.write").tool
-    assert built.effect_id(built.request_type(name="ada"), built.result_type(value="id-1")) == "ada"
-    eval(overwrite)
-    arguments = REMOTE_DECLARATIONS["remote.write"].derive_undo_arguments(
-        {"name": "a", "value": "new"}, "old"
-    )
-    assert arguments == ["a", "new", "old"]

@@ -86,6 +86,7 @@ SEND = undoable(
     lookup=find,
     idempotent=False,
     lookup_by_key=False,
+    creates=True,
 )
 
 
@@ -222,5 +223,5 @@ def test_callbacks_may_name_types_that_only_a_type_checker_imports() -> None:
         return to
 
     known = len(UNDOABLE_ACTIVITIES)
-    undoable(do, undo=call_back, idempotent=False, lookup_by_key=False, **callbacks)
+    undoable(do, undo=call_back, idempotent=False, lookup_by_key=False, creates=True, **callbacks)
     assert len(UNDOABLE_ACTIVITIES) == known + 1

@@ -84,7 +84,7 @@ def declare(**options: Any) -> dict[str, Any]:
         "named": ({"writes": CreateNamed(NAME, lookup=by_name)}, BY_NAME | LOCKED),
         "named without a lock": (
             {"writes": CreateNamed(NAME, lookup=by_name), "lock": False},
-            BY_NAME | {"acts_on": (NAME,), "lock": False, "detect_conflicts": True},
+            BY_NAME | {"acts_on": (NAME,), "lock": False, "detect_conflicts": True, "retired": True},
         ),
         "get or create": (
             {"writes": GetOrCreate(NAME, lookup=by_name)},

@@ -99,6 +99,7 @@ undoable(
     rejected=[DeclinedError],
     undo_retries=Retries(tries=10_000),
     lookup_by_key=False,
+    creates=True,
 )
 undoable(
     book_table,

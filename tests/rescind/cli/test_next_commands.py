@@ -77,6 +77,7 @@ undoable(
     max_provider_delay=SECOND / 5,
     idempotent=False,
     lookup_by_key=False,
+    creates=True,
 )
 
 

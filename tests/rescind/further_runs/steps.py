@@ -165,7 +165,7 @@ def declare(name, do, undo, lookup=None, **options):
     undoable(ACTIVITIES[-1], undo=undo, **defaults | claims | options)
 
 
-BY_NAME = {"lookup_by_key": False}
+BY_NAME = {"lookup_by_key": False, "creates": True}
 NO_KEYS = {"idempotent": False}
 SETTER = {"state": lambda account: PLANS[account], "acts_on": ("plans/{account}",)}
 
@@ -210,7 +210,7 @@ declare(
     leave,
     lambda account: get_first_id(search(account, kind="member")),
     effect_id=lambda args, _: args.account,
-    **BY_NAME,
+    lookup_by_key=False,
 )
 declare("removes_both", pay, remove_with_later, find)
 declare("false_decline", pay, remove, find, refused=["ConnectionError"])

@@ -38,7 +38,9 @@ async def test_recovered_step_passes_if_it_is_undone_or_asks_for_an_operator(che
     assert "a lookup: 1 passed" in str(report.require())
 
 
-@pytest.mark.parametrize(("name", "fix"), [("unshared", "effect_id"), in_ci("removes_both", "its own call")])
+@pytest.mark.parametrize(
+    ("name", "fix"), [("unshared", "GetOrCreate"), in_ci("removes_both", "its own call")]
+)
 async def test_undo_of_the_first_saga_that_removes_the_seconds_work_fails(check, name, fix):
     report = await check(name, faults=[Fault.REPEATED])
     (point,) = report.wrong

@@ -346,6 +346,7 @@ undoable(
     lookup=Bookings.find_hammock,
     idempotent=True,
     lookup_by_key=False,
+    creates=True,
 )
 
 

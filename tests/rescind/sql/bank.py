@@ -13,7 +13,7 @@ from temporalio import activity, workflow
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError
 
-from rescind import Increment, Saga, SagaReport, Sensitive
+from rescind import Create, Increment, Saga, SagaReport, Sensitive
 from rescind.agents import AgentCalls
 from rescind.evidence import Refused
 from rescind.sql import undoable_transaction
@@ -119,7 +119,14 @@ async def delete_ticket(db: Any, ticket: Debited) -> None:
     await execute(db, f"delete from tickets where id = {ticket.balance}")
 
 
+async def insert_ticket(db: Any, name: str, cents: int) -> Debited:
+    """Return a new ID to every caller."""
+    inserted = await execute(db, "insert into tickets default values returning id")
+    return Debited(Decimal((await inserted.fetchone())[0]))
+
+
 STEPS = {
+    "insert": undoable_transaction(get_client, insert_ticket, undo=delete_ticket, writes=Create()),
     "async": undoable_transaction(get_client, debit_async, undo=credit_async, writes=Increment()),
     "sync": undoable_transaction(get_client, debit_sync, undo=credit_sync, detect_conflicts=False),
     "setter": undoable_transaction(

@@ -92,6 +92,7 @@ class Club:
         lookup = {"lookup": find, "lookup_by_key": self.searches_by == "key"} if has_lookup else {}
         claims = lookup or {"creates": True, "undo_idempotent": True}
         options = {"idempotent": True, "rejected": ["Declined"]} | claims | options
+        options.setdefault("creates", options.get("lookup_by_key") is False and "effect_id" not in options)
         return undoable(join, undo=leave, undo_args=lambda args, key: [args.member, key], **options)
 
     def _join(self, member: str, key: str) -> str:

@@ -79,16 +79,21 @@ async def test_tool_with_true_declaration_passes(
     ("club", "options", "law", "statement"),
     [
         (Club(honours_keys=False), {}, Law.ONE_EFFECT, "`idempotent=True` is false"),
-        (Club(removes_by="member"), NO_LOOKUP, Law.EXISTING_EFFECT, "`creates=True` is false"),
+        (Club(removes_by="member"), NO_LOOKUP, Law.EXISTING_EFFECT, "`writes=GetOrCreate(...)`"),
         (Club(on_repeat="decline", removes_by="member"), UNSURE, Law.LOST_REQUEST, "`undo_if_unsure=True`"),
         (
             Club(searches_by="member"),
             {"lookup_by_key": True, "verify_within": TOO_SHORT},
             Law.LOST_REQUEST,
-            "`lookup_by_key=True`",
+            "does not search by the key alone",
         ),
-        (sharing(), {"effect_id": lambda *_: uuid.uuid4().hex}, Law.EXISTING_EFFECT, "`effect_id` is false"),
-        (Club(searches_by="member"), ID_BY_MEMBER, Law.EXISTING_EFFECT, "different IDs"),
+        (
+            sharing(),
+            {"effect_id": lambda *_: uuid.uuid4().hex},
+            Law.EXISTING_EFFECT,
+            "`writes=GetOrCreate(...)`",
+        ),
+        (Club(searches_by="member"), ID_BY_MEMBER, Law.EXISTING_EFFECT, "`writes=Create(...)`"),
         (Club(stale_reads=4), {}, Law.LAGGING_LOOKUP, "`max_provider_delay` is missing"),
         (Club(stale_reads=4), {"max_provider_delay": TOO_SHORT}, Law.LAGGING_LOOKUP, "0.1 s is too short"),
         (Club(stale_undo_reads=12), {"verify_within": TOO_SHORT}, Law.LAGGING_LOOKUP, "`verify_within`"),
@@ -114,13 +119,13 @@ NO_KEYS = {"idempotent": False}
 @pytest.mark.parametrize(
     ("club", "options", "law", "statement", "lookup", "advised"),
     [
-        (sharing(), NO_LOOKUP, Law.EXISTING_EFFECT, "`effect_id`", "member", ID_BY_MEMBER),
+        (sharing(), NO_LOOKUP, Law.EXISTING_EFFECT, "`writes=GetOrCreate(...)`", "member", ID_BY_MEMBER),
         (Club(on_repeat="decline", removes_by="member"), UNSURE, Law.LOST_REQUEST, "a lookup", "key", {}),
         (
             Club(on_repeat="decline", searches_by="member"),
             NO_KEYS | {"lookup_by_key": True, "verify_within": TOO_SHORT},
             Law.LOST_REQUEST,
-            "`lookup_by_key=False`",
+            "`writes=CreateNamed(...)`",
             "member",
             NO_KEYS | {"lookup_by_key": False},
         ),
@@ -309,9 +314,13 @@ SAGAS: dict[str, tuple[Club, dict[str, Any], tuple[Fault, RunVerdict, str] | Non
     "keys": (Club(), {}, None),
     "declined": (Club(on_repeat="decline"), {}, None),
     "shared": (sharing(searches_by="member"), ID_BY_MEMBER, None),
-    "shared without an ID": (sharing(searches_by="member"), {}, (REPEATED, LOST_WORK, "`effect_id`")),
+    "shared without an ID": (
+        sharing(searches_by="member"),
+        {},
+        (REPEATED, LOST_WORK, "`writes=GetOrCreate(...)`"),
+    ),
     "lag": (Club(lag=LAG), {"max_provider_delay": ENOUGH, "idempotent": False}, None),
-    "no lookup": (Club(removes_by="member"), NO_LOOKUP, (REPEATED, LOST_WORK, "`creates=True` is false")),
+    "no lookup": (Club(removes_by="member"), NO_LOOKUP, (REPEATED, LOST_WORK, "`writes=GetOrCreate(...)`")),
     "unsure": (
         Club(on_repeat="decline", removes_by="member"),
         UNSURE,

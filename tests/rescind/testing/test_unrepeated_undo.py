@@ -44,6 +44,7 @@ undoable(
     idempotent=True,
     rejected=NON_RETRYABLE,
     lookup_by_key=False,
+    creates=True,
 )
 
 

@@ -402,6 +402,7 @@ def declare(kind: str, *, lookup: bool = True, by_order: bool = False, **words: 
         options.setdefault("lookup_by_key", False)
     if not (lookup or options.get("undoes_remainder") or undo is refund_with_key):
         options.setdefault("undo_idempotent", False)
-    options = {"idempotent": False, "creates": bool(undo) and not lookup} | options
+    is_unnamed = options.get("lookup_by_key") is False and not any(map(options.get, ("effect_id", "lock")))
+    options = {"idempotent": False, "creates": bool(undo) and (is_unnamed or not lookup)} | options
     undoable(scripted_charge, undo=undo, lookup=finder if lookup else None, **options)
     return UNDOABLE_ACTIVITIES.pop("scripted_charge").tool

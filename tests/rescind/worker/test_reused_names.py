@@ -33,6 +33,7 @@ def declare(**options: Any) -> Any:
         max_provider_delay=timedelta(seconds=60),
         idempotent=False,
         lookup_by_key=False,
+        creates=True,
         **functions,
         **options,
     )

@@ -79,9 +79,13 @@ PLAIN, BLIND, REMOTE = (
     [define_activity(f"{kind}_{each.__name__}", each) for each in (book_payment, credit, find)]
     for kind in ("plain", "blind", "remote")
 )
-PLAIN_TOOL = undoable(PLAIN[0], undo=PLAIN[1], lookup=PLAIN[2], lookup_by_key=False, idempotent=False)
+PLAIN_TOOL = undoable(
+    PLAIN[0], undo=PLAIN[1], lookup=PLAIN[2], lookup_by_key=False, creates=True, idempotent=False
+)
 undoable(BLIND[0], undo=BLIND[1], creates=True, idempotent=False, undo_idempotent=False)
-undoable_remote(REMOTE[0], undo=REMOTE[1], lookup=REMOTE[2], idempotent=False, undo_idempotent=False)
+undoable_remote(
+    REMOTE[0], undo=REMOTE[1], lookup=REMOTE[2], creates=True, idempotent=False, undo_idempotent=False
+)
 TRANSACTION = undoable_transaction(connect, book_payment, undo=credit, detect_conflicts=False)
 KINDS = {
     "undoable": PLAIN[0],

@@ -91,6 +91,7 @@ def _declare(kind: ProviderKind) -> list[Any]:
 
     if "no lookup" not in kind:
         options |= {"lookup": find, "lookup_by_key": is_keyed}
+        options.setdefault("creates", not (is_keyed or "effect_id" in options))
     undoable(create, undo=delete, undo_args=lambda arguments, key: [arguments.step, key], **options)
     return [create, delete]
 

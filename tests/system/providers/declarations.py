@@ -265,6 +265,7 @@ def declare_activities(declared: Declaration) -> list[Any]:
         options["undo_args"] = lambda arguments, result: [arguments.order, result]
     if declared.has_lookup:
         options |= {"lookup": _build_lookup(declared), "lookup_by_key": "by_key" in declared}
+        options.setdefault("creates", not any(map(options.get, ("lookup_by_key", "effect_id", "lock"))))
     else:
         options["undo_idempotent"] = "undo_idempotent" in declared
     undo = undo_result if takes_result else undo_order

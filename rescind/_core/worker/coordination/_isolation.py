@@ -223,18 +223,24 @@ def format_conflict(saga: str, tool: AnyTool | None) -> str:
     )
     if not tool or not _can_turn_off_detection(tool):
         return message
+    kind = get_step_kind(tool)
     advice = (
-        "declare detect_conflicts=False and then run `rescind retry` if the tool's calls "
+        "declare writes=Increment(...) and then run `rescind retry` if the tool's calls "
         "never affect each other, as when each adds to a counter and its undo subtracts"
     )
     if not (tool.detect_conflicts or tool.lock):
-        option = "acts_on" if get_step_kind(tool) is TOOL_KIND else "effect_id"
-        advice += f", and otherwise state which calls do with {option}="
-    return f"{message}{ADVICE_PREFIX}{advice}"
+        option = "acts_on=" if kind is TOOL_KIND else "writes=GetOrCreate(...)"
+        advice += f", and otherwise state which calls do with {option}"
+    return f"{message}{ADVICE_PREFIX}{kind.adapt_advice(tool, advice)}"
 
 
 def _can_turn_off_detection(tool: AnyTool) -> bool:
-    """Return whether `detect_conflicts=False` is worth suggesting for a tool."""
+    """Return whether it is worth suggesting that a tool is a counter."""
+    kind = get_step_kind(tool)
+    if (
+        kind.lookup and not kind.lookup.is_keyed
+    ):  # only the conflict protects a record that is found by its name
+        return False
     if tool.effect_id or tool.resolve_resources or has_state(tool):  # these options exclude it
         return False
     # The calls of a bundled tool do affect each other.

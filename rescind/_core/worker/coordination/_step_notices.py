@@ -14,7 +14,7 @@ from functools import partial
 from temporalio import activity
 from temporalio.service import RPCError
 
-from rescind._core.adapters._step_kind import get_step_kind
+from rescind._core.adapters._step_kind import NAMING_OPTIONS, get_step_kind
 from rescind._core.ledger._errors import LedgerError
 from rescind._core.ledger._recovery import WorkflowEffect
 from rescind._core.ledger._search import SagaSearch
@@ -83,7 +83,8 @@ async def report_overruled_lookup(runtime: WorkerRuntime, step: StepRef) -> None
         ),
         world="the compensation has run, so the step is undone twice if somebody had already undone it by hand",
         to_do=(
-            f"{_CHECK_SECOND_UNDO}. To prevent this alert, declare lookup_by_key=True, or read call.key in a Tool"
+            f"{_CHECK_SECOND_UNDO}. To prevent this alert, let the call send its idempotency key, and declare "
+            "writes=Create(lookup=...)"
         ),
     )
     await _send(runtime, step, text)
@@ -100,7 +101,8 @@ async def report_skipped_baseline(runtime: WorkerRuntime, step: StepRef) -> None
         world="the compensation has run. If the effect existed before the call, it has been removed",
         to_do=(
             "check with the provider, and restore any earlier effect by hand. To prevent this alert, "
-            "declare lookup_by_key=True if the lookup finds only its own step's effect, and otherwise False"
+            "declare writes=Create(lookup=...) if the lookup finds only its own step's effect, and otherwise "
+            "writes=CreateNamed(...) or writes=GetOrCreate(...)"
         ),
     )
     await _send(runtime, step, text)
@@ -180,7 +182,7 @@ async def report_unanswered_calls(runtime: WorkerRuntime, step: StepRef) -> None
 def _format_adoption_advice(step: StepRef) -> str:
     return (
         "check with the provider that all of the step's work is done. If not, finish it manually, or run "
-        f"`{format_command('rescind', 'undo', step.saga)}`. To prevent this alert, let lookup= return "
+        f"`{format_command('rescind', 'undo', step.saga)}`. To prevent this alert, let the lookup return "
         "Applied(result=..., partial=True) until all writes are done, and partial=False afterwards"
     )
 
@@ -198,7 +200,7 @@ async def report_declined_effect(runtime: WorkerRuntime, step: StepRef, error_na
             "check with the provider, and remove by hand what the call has left. To prevent this alert, raise "
             "rescind.evidence.Unproven for a request that fails after a write. If one call of the client sends "
             "several requests, turn off its retries, or leave this error out of classify_error= and the listed errors. "
-            "If the provider only keeps a record of the decline, let lookup= skip that record"
+            "If the provider only keeps a record of the decline, let the lookup skip that record"
         ),
     )
     await _send_or_resend(runtime, step, text)
@@ -213,7 +215,7 @@ async def report_second_effect(runtime: WorkerRuntime, step: StepRef) -> None:
         to_do=(
             "search the provider for the step's idempotency key, and remove any earlier effect by hand. To prevent "
             "this alert, declare idempotent=False if the provider ignores or forgets its keys. If the result is no ID, "
-            "declare effect_id="
+            "let the call and the lookup return the record's ID"
         ),
     )
     await _send_or_resend(runtime, step, text)
@@ -227,7 +229,7 @@ async def report_second_undo(runtime: WorkerRuntime, step: StepRef, undone: Work
         world="Rescind does not block the call, so that step may be undone twice",
         to_do=(
             f"{_CHECK_SECOND_UNDO}. To prevent this alert, pass the undone step's ID in undo_args. If such calls "
-            "concern other effects, declare effect_id= or acts_on= for that step. If its compensation undoes just what "
+            f"concern other effects, declare {NAMING_OPTIONS} for that step. If its compensation undoes just what "
             "remains, declare undoes_remainder=True"
         ),
     )
@@ -353,7 +355,7 @@ async def _send(runtime: WorkerRuntime, step: StepRef, text: NoticeText) -> None
     run = await describe_workflow_or_none(get_client(), *split_saga_id(step.saga))
     queue = get_application_queue((run or activity.info()).task_queue)
     if tool := runtime.catalogue.get(step.tool):
-        text = text.model_copy(update={"to_do": get_step_kind(tool).note_exclusions(tool, text.to_do)})
+        text = text.model_copy(update={"to_do": get_step_kind(tool).adapt_advice(tool, text.to_do)})
     notice = Notice(saga=step.saga, task_queue=queue, reference=reference, cause=text)
     await send_notice(get_client(), notice)
 

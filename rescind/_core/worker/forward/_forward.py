@@ -47,11 +47,13 @@ from rescind._core.adapters._step_kind import (
     TOOL_KIND,
     can_duplicate,
     choose_repeat,
+    get_step_kind,
     has_marker_lookup,
     has_state,
     is_remote_tool,
 )
 from rescind._core.contract._models import Applied, Call, Repeat, record_reads
+from rescind._core.contract._resources import find_whole_object
 from rescind._core.contract._sentences import RETRY_WAIT_PREFIX
 from rescind._core.contract._serialization import request_digest
 from rescind._core.contract._tool import ATTEMPT_OVERHEAD, AnyTool, get_activity_names
@@ -248,10 +250,20 @@ class ForwardAttempt:
             case Go():
                 self._state.attempt_number = admission.attempt
                 self._state.counted_attempts = admission.tries
+                await self._refuse_unsafe_call()
                 if skipped := await self._prevent_second_undo(admission):
                     return skipped
                 return await self._execute_and_record(call, admission)
         assert_never(admission)
+
+    async def _refuse_unsafe_call(self) -> None:
+        """Fail the attempt for a mistake in the declaration that only this worker, or only the arguments, can show."""
+        problem = get_step_kind(self.tool).missing_instance or find_whole_object(
+            self.tool, self._state.request
+        )
+        if problem:
+            error = Refused(f"the call was not made, because {problem}")
+            await record_failure(self._state, error, create_read_only_attempt(self.deadline))
 
     async def _prevent_second_undo(self, admission: Go) -> StepResult | None:
         """Skip or reject a call that would compensate a step that is already undone. Return None to make the call.

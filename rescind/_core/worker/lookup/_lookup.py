@@ -530,6 +530,7 @@ async def reject_undone_effect(
         return True
     message = (
         f"the provider returned the ID of an effect that saga {strip_namespace(saga)} has undone, so the step failed. "
-        "Send idempotency_key() with the call. If the effect can be created again, declare a lookup and effect_id="
+        "Send idempotency_key() with the call. If the effect can be created again, declare writes=GetOrCreate(...) "
+        "with a lookup by name"
     )
-    raise Unproven(message)
+    raise Unproven(get_step_kind(tool).adapt_advice(tool, message))

@@ -319,7 +319,7 @@ class _UndoAttempt:
         ) from error_if_serializable(error)
 
     def _complete_reason(self, reason: str) -> str:
-        return _name_versions(get_step_kind(self.tool).note_exclusions(self.tool, reason))
+        return _name_versions(get_step_kind(self.tool).adapt_advice(self.tool, reason))
 
     async def _mark_stuck_without_call(
         self, admission: UndoGo, reason: str, error: Exception | None

@@ -15,7 +15,7 @@ from rescind._core.adapters._declines import (
     is_denial,
     is_inconclusive,
 )
-from rescind._core.adapters._step_kind import get_step_kind
+from rescind._core.adapters._step_kind import NAMING_OPTIONS, get_step_kind
 from rescind._core.contract._errors import truncate_and_escape
 from rescind._core.contract._models import Applied
 from rescind._core.contract._sentences import ADVICE_PREFIX, POSSIBLE_DUPLICATE_MESSAGE
@@ -36,13 +36,16 @@ _RESOLVE_ADVICE = "Check the provider, undo by hand what the step left, and run 
 
 _EARLIER_EFFECT_MESSAGE = (
     "the lookup found an effect before the call, and nothing shows that the call added one of its own, so the "
-    f"compensation was not called. {_RESOLVE_ADVICE}. To avoid this, declare effect_id= or a lookup by idempotency key"
+    f"compensation was not called. {_RESOLVE_ADVICE}. To avoid this, declare writes=GetOrCreate(...) if a "
+    "repeated call leaves the record unchanged, or writes=Create(...) if it makes another. If it fails instead, list "
+    "that error as a decline"
 )
 
 _SKIPPED_BASELINE_MESSAGE = (
     "the lookup was expected to search by idempotency key, so it did not run before the call. It has now searched "
     "without that key, and what it finds may have existed already, so the compensation was not called. "
-    f"{_RESOLVE_ADVICE}, or `rescind waive` to keep the effect. To avoid this, declare lookup_by_key=False"
+    f"{_RESOLVE_ADVICE}, or `rescind waive` to keep the effect. To avoid this, declare writes=CreateNamed(...) or "
+    "writes=GetOrCreate(...)"
 )
 
 _BASELINE_DOUBTS = {
@@ -161,7 +164,7 @@ def build_escalation(
     message = (
         f"the workflow called {facts.stored.overlapping_call} itself, which may have undone some or all of this "
         f"step, so the compensation was not called. {_RESOLVE_ADVICE}. To avoid this, replace such calls with "
-        "saga.undo behind workflow.patched(), declare effect_id= or acts_on= if they concern other effects, or "
+        f"saga.undo behind workflow.patched(), declare {NAMING_OPTIONS} if they concern other effects, or "
         "declare undoes_remainder=True if that is true of the compensation"
     )
     return UndoBlocked(message) if tool.lookup else UnclearEffect(message)

@@ -106,7 +106,7 @@ undoable(
     lookup=find_fee,
     idempotent=False,
     max_provider_delay=timedelta(0),
-    **new_keywords(lookup_by_key=False),
+    **new_keywords(lookup_by_key=False, creates=True),
 )
 MOVE = undoable(
     move_gate,

@@ -28,7 +28,7 @@ BY_NAME = {
 VARIANTS = {
     "blind": {"lookup": None, "idempotent": False},
     "unsure": {"lookup": None, "undo_if_unsure": True, "undo_args": lambda args, _: [args.payment]},
-    "unkeyed": {"lookup_by_key": False},
+    "unkeyed": {"lookup_by_key": False, "creates": True},
     "locked": {"acts_on": ("account/{folder}",), "lock": True},
     "approved": {"ask": True},
 }

@@ -182,6 +182,7 @@ def test_declaration_for_the_calls_task_queue_is_preferred_to_the_general_one() 
         task_queue="eu",
         name="remote.eu.charge",
         lookup="Find",
+        creates=True,
         undo_idempotent=True,
     )
     declarations = [find_remote_declaration(None, "Charge", queue) for queue in ("eu", "us")]

@@ -8,7 +8,7 @@ from sqlalchemy import create_engine
 from sqlalchemy.orm import Session, sessionmaker
 from temporalio import activity
 
-from rescind import Repeat, Risk, ToolRefused, undoable
+from rescind import Create, GetOrCreate, Increment, Repeat, Risk, ToolRefused, undoable
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES, iter_declaration_warnings
 from rescind.sql import undoable_transaction
 
@@ -54,9 +54,9 @@ BY_NAME = {"lookup_by_key": False}
         ("bare", {"idempotent": True, **ANSWERS}, {"undo": read}),
         ("bare", {}, {"undo": None, "risk": Risk.HIGH}),
         ("bare", {"undo": None}, {"risk": Risk.CRITICAL}),
-        ("bare", {"undo": read}, {"idempotent": True, **ANSWERS}),
+        ("bare", {"undo": read}, {"idempotent": True, "writes": Create()}),
         ("bare", {"undo": read, **ANSWERS}, {"idempotent": False}),
-        ("usual", LOOKUP, BY_NAME),
+        ("bare", {"undo": read, "idempotent": True}, {"writes": GetOrCreate("{order}", lookup=read)}),
         ("usual", {"undo": None, "risk": Risk.HIGH, "undo_if_unsure": True}, {"undo": read}),
         (
             "usual",
@@ -72,7 +72,7 @@ BY_NAME = {"lookup_by_key": False}
         ("usual", {"state": read}, PATHS),
         ("usual", {"lock": True}, PATHS),
         ("usual", {"detect_conflicts": True}, PATHS),
-        ("sql", {}, {"detect_conflicts": False}),
+        ("sql", {}, {"writes": Increment()}),
         ("sql", {}, PATHS | {"lock": True}),
     ],
 )

@@ -92,7 +92,14 @@ class Rows:
 
     def __init__(self) -> None:
         self.rows, self.lookups, self.is_down = set(), set(), False
-        undoable(self.insert, undo=self.delete, lookup=self.find, idempotent=False, lookup_by_key=False)
+        undoable(
+            self.insert,
+            undo=self.delete,
+            lookup=self.find,
+            idempotent=False,
+            lookup_by_key=False,
+            creates=True,
+        )
 
     def get_key(self) -> tuple[Any, ...]:
         info = activity.info()

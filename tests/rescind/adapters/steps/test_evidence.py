@@ -190,7 +190,7 @@ class Payments:
         return f"pay-{order}" if is_visible else None
 
     def declare(self, **options: Any) -> None:
-        stated = {"lookup": self.find, "lookup_by_key": False, "idempotent": True}
+        stated = {"lookup": self.find, "lookup_by_key": False, "creates": True, "idempotent": True}
         undoable(Payments.charge, undo=self.refund, **stated | options)
 
     def serve(self, app: App) -> Any:
@@ -238,6 +238,7 @@ async def test_repeat_that_is_rejected_as_a_duplicate_commits_the_first_attempt(
         lookup=lambda: "".join(users) or None,
         idempotent=True,
         lookup_by_key=False,
+        creates=True,
     )
     async with app.serve(create):
         assert (await app.run(in_saga(lambda: call(create))), users) == ("ada", ["ada"])
@@ -383,7 +384,13 @@ PERMANENT = ApplicationError("unknown article", non_retryable=True)
         pytest.param(
             [ConnectionError()] * 3, "find_any", {"idempotent": True, "undo_if_unsure": True}, [], marks=CI
         ),
-        pytest.param([PERMANENT], "find_parts", {"idempotent": True, "lookup_by_key": False}, [], marks=CI),
+        pytest.param(
+            [PERMANENT],
+            "find_parts",
+            {"idempotent": True, "lookup_by_key": False, "creates": True},
+            [],
+            marks=CI,
+        ),
         pytest.param([PERMANENT], "find_all", {"undo_if_unsure": True}, [], marks=CI),
         pytest.param(
             [ConnectionError()] * 3, "find_all", {"idempotent": True, "undo_if_unsure": True}, [], marks=CI

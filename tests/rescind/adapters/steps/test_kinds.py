@@ -23,6 +23,7 @@ from rescind import (
     undoable,
     undoable_remote,
 )
+from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind.agents import undoable_tool
 from rescind.ledger import Ledger
 from tests.rescind.adapters.steps.app import SECOND, App, Body, call, get_outcome, pause
@@ -236,3 +237,27 @@ async def test_locked_get_or_create_spares_what_another_step_has_written_to_its_
         await first.signal("resume")
         assert [await get_outcome(first), await get_outcome(second)] == ["Later", None]
     assert provider.read(app.queue) == ["edited"]
+
+
+async def test_saga_that_began_with_keywords_rolls_back_after_their_rewrite_as_a_kind(app: App) -> None:
+    """A later saga with the kind still counts as relying on the record of the earlier one."""
+    provider = Provider()
+    ensure, drop = map(define_activity, (provider.ensure, provider.drop))
+    keywords = {"lookup": provider.find_by_name, "lookup_by_key": False}
+    keywords["effect_id"] = lambda args, _: f"records/{args.request.record}"
+    own, shared = f"own {app.queue}", f"shared {app.queue}"
+
+    def begin(record: str, ending: str) -> Body:
+        return write(lambda _, change: call(ensure, change), Change(record, "pro", ending), ending)
+
+    undoable(ensure, undo=drop, idempotent=True, **keywords)
+    async with app.serve(ensure, drop):
+        handles = [await app.start_paused(begin(record, "pause")) for record in (own, shared)]
+    del UNDOABLE_ACTIVITIES["ensure"]
+    undoable(ensure, undo=drop, idempotent=True, writes=GetOrCreate(NAME, lookup=provider.find_by_name))
+    async with app.serve(ensure, drop):
+        await app.run(begin(shared, "commit"))
+        for handle in handles:
+            await handle.signal("resume")
+        assert [await get_outcome(handle) for handle in handles] == ["Later", "UndoIncomplete"]
+    assert (provider.read(own), provider.read(shared)) == ([], ["pro"])

@@ -82,6 +82,7 @@ async def test_ledger_keeps_the_compensations_error_during_a_wait(app: App, ledg
         idempotent=False,
         max_provider_delay=600 * SECOND,
         lookup_by_key=False,
+        creates=True,
     )
     async with app.serve(add_seat, remove_seat):
         handle = await app.start(in_saga(body))

@@ -155,7 +155,7 @@ async def assert_quiet(app: App, shop: Shop, handle: Handle) -> None:
     await decide(app, later, "waive")  # its reconciliation would otherwise go on retrying
 
 
-LOOKUP = {"lookup": Shop.find, "lookup_by_key": False}
+LOOKUP = {"lookup": Shop.find, "lookup_by_key": False, "creates": True}
 STATE = {"state": Shop.read_balance, "acts_on": ("orders/{order}",)}
 
 

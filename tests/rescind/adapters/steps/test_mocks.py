@@ -49,6 +49,7 @@ async def test_only_mocks_run(app: App, mocks_lookup: bool) -> None:
         Provider.charge,
         **real,
         lookup_by_key=False,
+        creates=True,
         undo_if_unsure=True,
         repeat=Repeat.LOOKED_UP,
         verify_within=SECOND,
@@ -74,6 +75,7 @@ async def test_step_without_its_lookup_is_not_repeated_or_reported_as_undone(app
         lookup=lambda: calls.append("lookup"),
         idempotent=False,
         lookup_by_key=False,
+        creates=True,
     )
     async with app.serve(other):
         outcomes = [await app.run(in_saga(lambda: call("charge"), fail=True)) for _ in range(2)]
@@ -81,7 +83,14 @@ async def test_step_without_its_lookup_is_not_repeated_or_reported_as_undone(app
 
 
 def test_bound_or_decorated_activity_is_no_mock_but_an_override_is() -> None:
-    undoable(Provider.charge, undo=lambda: None, lookup=lambda: None, idempotent=False, lookup_by_key=False)
+    undoable(
+        Provider.charge,
+        undo=lambda: None,
+        lookup=lambda: None,
+        idempotent=False,
+        lookup_by_key=False,
+        creates=True,
+    )
     bound = Provider().charge
     functions = (bound, functools.wraps(bound)(lambda: None), Fake().charge)
     assert [bool(build_undoable_tools([each])[0].lookup) for each in functions] == [True, True, False]

@@ -582,7 +582,12 @@ async def test_removal_of_an_earlier_member_is_not_cancelled_out_by_adding_it(ap
         await call(remove, "ada")
 
     undoable(
-        add, undo=remove, lookup=lambda user: user in members or None, idempotent=True, lookup_by_key=False
+        add,
+        undo=remove,
+        lookup=lambda user: user in members or None,
+        idempotent=True,
+        lookup_by_key=False,
+        creates=True,
     )
     undoable(remove, undo=add, idempotent=True, undo_idempotent=True, creates=True)
     async with app.serve(add, remove):
@@ -617,6 +622,7 @@ async def test_temporary_resource_with_a_lookup_is_not_created_again_by_the_roll
         lookup=find,
         idempotent=False,
         lookup_by_key=False,
+        creates=True,
     )
     undoable(
         delete, undo=create, undo_args=lambda *_: [], idempotent=True, undo_idempotent=True, creates=True

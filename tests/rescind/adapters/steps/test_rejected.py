@@ -255,6 +255,7 @@ async def test_lookup_and_undo_whose_decorator_supplies_a_parameter_are_called(a
         lookup=find,
         idempotent=True,
         lookup_by_key=False,
+        creates=True,
     )
     async with app.serve(*tenants.activities):
         assert await app.run(in_saga(insert, fail=True)) == "Later"

@@ -50,6 +50,7 @@ def declare(**options: Any) -> None:
         undo=close_workspace,
         lookup=find_workspace,
         lookup_by_key=False,
+        creates="effect_id" not in options,
         idempotent=True,
         **options,
     )

@@ -58,7 +58,8 @@ async def find_by_order(order: str, amount: int, details: Details) -> Payment | 
 def complete(options: dict) -> dict:
     """Add the keywords that an edit's lookup, or its lack of one, requires."""
     if options["lookup"]:
-        return new_keywords(lookup_by_key=options["lookup"] is find_by_key) | options
+        is_keyed = options["lookup"] is find_by_key
+        return new_keywords(lookup_by_key=is_keyed, creates=not is_keyed) | options
     if options["idempotent"]:  # the undo's key settles its repeat
         return new_keywords(creates=True) | options
     return new_keywords(creates=True, undo_idempotent=False) | options
