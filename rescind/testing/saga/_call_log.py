@@ -7,6 +7,7 @@ from typing import Any
 from pydantic import JsonValue
 
 from rescind._core.adapters._activity_context import get_current_attempt
+from rescind._core.adapters._encoding import encode_value, get_payload_converter
 from rescind._core.adapters._lookup import Observation
 from rescind._core.contract._models import Absent
 from rescind._core.protocol._payloads import StepResult
@@ -33,6 +34,7 @@ class CallLog:
         self.declined = set[str]()
         self._first_results = dict[str, object]()
         self._recorded_results = dict[str, JsonValue]()
+        self._found_results = dict[str, JsonValue]()  # the first answer by name after the call had returned
         self._calls_with_key = set[str]()
         self._lookups_by_key = set[str]()
 
@@ -45,6 +47,13 @@ class CallLog:
         if not (self.has_returned(step) and step in self._recorded_results):
             return False
         return serialize_result(None, self._first_results[step]).value != self._recorded_results[step]
+
+    def has_found_earlier_record(self, step: str, earlier: CallLog) -> bool:
+        """Return whether the lookup answered with an earlier run's result, after the call had returned another."""
+        if not (step in self._found_results and earlier.has_returned(step)):
+            return False
+        own, theirs = (getattr(log._first_results[step], "value", None) for log in (self, earlier))  # noqa: SLF001  (the same class)
+        return own != theirs == self._found_results[step]
 
     def lacks_key(self, step: str) -> bool:
         """Return whether an activity's lookup searched by an idempotency key for which the activity never asked."""
@@ -78,6 +87,9 @@ class CallLog:
             if isinstance(answer, Observation):
                 if answer.is_keyed and answer.has_read_key:
                     self._lookups_by_key.add(step)
+                if self.has_returned(step) and not answer.is_keyed and answer.to_baseline().digest:
+                    found = encode_value(answer.found.result, get_payload_converter())
+                    self._found_results.setdefault(step, found)
                 answer = answer.value
             if self.has_returned(step) and (answer is None or isinstance(answer, Absent)):
                 self.missed.add(step)

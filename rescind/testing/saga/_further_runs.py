@@ -5,6 +5,7 @@
 | Each step loses a response once, and the saga is then undone | `LOST_ONCE`, `REGRETTED` | A step is no longer undone |
 | The same, with the results that the lookups give | `LOOKUP_LAGS`, `REGRETTED` | A step is no longer undone |
 | Two sagas commit the same input, and the first is undone | `REPEATED` | The second has silently lost an effect |
+| The same, if each has made a record of its own | `REPEATED` | A lookup by name finds the first one's instead |
 | The lookups are questioned, as `_lookup_probe.py` describes | `LOOKUP_CONTRACT` | One gives a wrong answer |
 
 Like a run with an HTTP error, such a run enters the report only if it fails, and fails only for a mistake of a step
@@ -158,7 +159,7 @@ class FurtherRuns:
         if not _has_committed_twice(second) or undone.has_timed_out or second.repeats is None:
             return None
         remaining = {change.what for change in undone.changes}
-        failures = list[Point]()
+        failures = list(self._find_broad_lookups(second))
         shared = second.sagas.committed_steps & undone.sagas.undone_steps
         for step in sorted(shared.difference(self.evaluator.leftovers)):
             made = [
@@ -184,6 +185,29 @@ class FurtherRuns:
                 )
             )
         return failures
+
+    def _find_broad_lookups(self, second: RunResult) -> Iterator[Point]:
+        """Fail for each step that has made a second record, although its lookup keeps finding the first.
+
+        After a lost response, such a step needs an operator whenever an earlier record exists.
+        """
+        for step in sorted(second.sagas.committed_steps):
+            has_own_record = any(self.evaluator.is_caused_by(change, [step]) for change in second.changes)
+            if has_own_record and any(
+                run.repeats and run.injector.calls.has_found_earlier_record(step, run.repeats.injector.calls)
+                for run in self.runs
+            ):
+                yield Point(
+                    step=step,
+                    fault=Fault.REPEATED,
+                    after="",
+                    ended=second.outcome.summary,
+                    left=(),
+                    seconds=second.seconds,
+                    found=RunVerdict.WRONG_RESULT,
+                    why="a second call made a record of its own, but the lookup found the first call's",
+                    advice=f"{step}: {_advice.explain_lookup_of_any_record(second.injector.tools[step])}",
+                )
 
     def _can_probe(self, path: RunResult, key: ActivityKey) -> bool:
         step = path.injector.steps[key]

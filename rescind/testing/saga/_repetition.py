@@ -48,7 +48,9 @@ def judge_repetition(
         not_called = {run.steps[step] for step in run.reached}
         steps = _collect_steps(lost)
         advice = _advise(run, steps & not_called, _advice.explain_lost_work_without_call)
-        return RunVerdict.LOST_WORK, "", advice or _advise(run, steps, _advice.explain_lost_work)
+        is_by_undo = any(step.startswith(UNDO_PREFIX) for change in lost for step in change.whose)
+        explain = _advice.explain_lost_work if is_by_undo else _advice.explain_second_effect
+        return RunVerdict.LOST_WORK, "", advice or _advise(run, steps, explain)
     if left := [change for change in changes if change.whose and undone.issuperset(_collect_steps([change]))]:
         return RunVerdict.SILENT, "", _advise(run, _collect_steps(left), _advice.explain_second_effect)
     alerts = result.sagas.alerts

@@ -405,9 +405,12 @@ class FaultRunEvaluator:
                 return f"{step}: {_advice.explain_undeclared_failure()}"
             del doubts[step]  # only the injected error is unknown to the step
         if steps := sorted(result.sagas.unrepeated | self._find_stuck_repeats(result)):
-            tools = filter(None, map(result.injector.tools.get, steps))
-            unsure = next((tool for tool in tools if tool.undo_if_unsure), None)
-            return f"{', '.join(steps)}: {_advice.explain_unrepeated_undo(unsure)}"
+            by_advice: dict[str, list[str]] = {}
+            for step in steps:
+                by_advice.setdefault(
+                    _advice.explain_unrepeated_undo(result.injector.tools.get(step)), []
+                ).append(step)
+            return ". ".join(f"{', '.join(names)}: {advice}" for advice, names in by_advice.items())
         return next((f"{step}: {advice}" for step, advice in doubts.items() if advice), "")
 
     def explain_needed_operators(self, result: RunResult) -> Iterator[tuple[str, str]]:
