@@ -8,7 +8,7 @@ from temporalio import activity
 
 from activities._bookings import BookingClient, IsoDate, classify_booking_error
 from activities._http import identify_by_url
-from rescind import Applied, Request, Restoration, Result, idempotency_key, undoable
+from rescind import Applied, Create, Request, Restoration, Result, idempotency_key, undoable
 
 AIRLINE = BookingClient("the airline", "flights_url")
 
@@ -56,8 +56,7 @@ async def cancel_seats(request: BookFlight, booked: FlightBooking) -> Restoratio
 BOOK_SEATS = undoable(
     book_seats,
     undo=cancel_seats,
-    lookup=find_seats,
-    lookup_by_key=True,  # it finds only the booking that this step made
+    writes=Create(lookup=find_seats),
     idempotent=True,
     name="flights.book_seats",  # the step's tool in the ledger and in operator policies
     classify_error=classify_booking_error,  # "sold out" is final, and proves that nothing was booked

@@ -8,7 +8,7 @@ from temporalio import activity
 
 from activities._bookings import BookingClient, IsoDate, classify_booking_error
 from activities._http import identify_by_url
-from rescind import Applied, Request, Restoration, Result, idempotency_key, undoable
+from rescind import Applied, Create, Request, Restoration, Result, idempotency_key, undoable
 
 SUPPLIER = BookingClient("the hotel supplier", "hotels_url")
 BLIND_SUPPLIER = BookingClient("the hotel supplier without idempotency keys", "hotels_url", "blind/bookings")
@@ -61,8 +61,7 @@ async def cancel_stay(request: BookRoom, booked: RoomBooking) -> Restoration:
 BOOK_STAY = undoable(
     book_stay,
     undo=cancel_stay,
-    lookup=find_stay,
-    lookup_by_key=True,
+    writes=Create(lookup=find_stay),
     idempotent=True,
     name="hotels.book_stay",
     classify_error=classify_booking_error,
@@ -88,7 +87,7 @@ async def cancel_blind_stay(booked: RoomBooking) -> Restoration:
 BOOK_BLIND_STAY = undoable(
     book_blind_stay,
     undo=cancel_blind_stay,
-    creates=True,
+    writes=Create(),
     idempotent=False,  # a retry could book twice and there is no lookup, so a lost response goes to an operator
     undoes_remainder=True,  # the supplier cancels a booking only once, so the cancellation can be retried
     name="hotels.book_blind_stay",

@@ -33,7 +33,7 @@ autodoc_use_type_comments = False
 napoleon_attr_annotations = False  # The signature has the types, without private module paths.
 napoleon_custom_sections = [
     (f"{group} options", "params_style")
-    for group in ("Outcome", "Verification", "Undo", "Sharing", "Deployment")
+    for group in ("Outcome", "Verification", "Undo", "Derived", "Deployment")
 ]
 napoleon_numpy_docstring = False
 napoleon_use_ivar = True

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from temporalio import activity
 
 from demo.orders.shop import courier, payments, warehouse
-from rescind import idempotency_key, undoable
+from rescind import Create, idempotency_key, undoable
 
 
 @activity.defn
@@ -25,7 +25,7 @@ def release(reservation: str) -> None:
     warehouse.cancel(reservation, key=idempotency_key())
 
 
-undoable(reserve, undo=release, lookup=find_reservation, idempotent=True)
+undoable(reserve, undo=release, writes=Create(lookup=find_reservation), idempotent=True)
 
 
 @activity.defn
@@ -45,7 +45,7 @@ def refund(payment: str) -> None:
     payments.cancel(payment, key=idempotency_key())
 
 
-undoable(charge, undo=refund, lookup=find_payment, idempotent=True)
+undoable(charge, undo=refund, writes=Create(lookup=find_payment), idempotent=True)
 
 
 @activity.defn
@@ -65,7 +65,7 @@ def recall(parcel: str) -> None:
     courier.cancel(parcel, key=idempotency_key())
 
 
-undoable(ship, undo=recall, lookup=find_parcel, idempotent=True)
+undoable(ship, undo=recall, writes=Create(lookup=find_parcel), idempotent=True)
 
 ACTIVITIES: list[Callable[..., object]] = [
     reserve,

@@ -58,7 +58,7 @@ def test_loop_commits_and_sends_receipt(loop, stack_environment) -> None:
 
 async def test_loop_stops_once_a_step_is_in_doubt(loop, stack_environment) -> None:
     """The courier never answers about a lamp. If it were asked again, this model would send the receipt."""
-    replace_text(loop / "loop.py", 'lookup=f"Find{tool}",', "creates=True,")  # a lookup would settle the step
+    replace_text(loop / "loop.py", 'lookup=f"Find{tool}"', "")  # a lookup would settle the step
     replace_text(loop / "loop.py", "lookup_by_key=True,", "")
     replace_text(loop / "loop.py", '"calls": [],', '"calls": [["SendReceipt", {"order": "43"}]],')
     printed = run_command(

@@ -145,7 +145,7 @@ def test_tenant_keeps_its_name_while_its_database_cannot_be_dropped(tmp_path: Pa
     """Each compensation gets one attempt, which saves two minutes of retries."""
     write_files("docs/get-or-create.md", tmp_path)
     sample = tmp_path / "tenants.py"
-    code = sample.read_text().replace("import Saga,", "import Retries, Saga,")
+    code = sample.read_text().replace(" Saga,", " Retries, Saga,")
     sample.write_text(
         code.replace("idempotent=True,", "idempotent=True, undo_retries=Retries(maximum_attempts=1),")
     )

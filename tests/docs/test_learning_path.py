@@ -1,4 +1,4 @@
-"""The two pages that a newcomer reads stay short, and their payment saga works as shown."""
+"""The three pages that a newcomer reads stay short, and their payment saga works as shown."""
 
 import re
 import sys
@@ -35,9 +35,10 @@ CALL_EMAIL = """
 """
 
 
-def test_path_has_two_pages_and_at_most_2000_words_of_prose() -> None:
-    assert PATH == ["quick-start.md", "tutorial.md"]
-    assert len(PROSE.split()) <= 2000
+def test_path_has_three_short_pages() -> None:
+    assert PATH == ["quick-start.md", "declare.md", "tutorial.md"]
+    assert sum(len(prose(ROOT / "docs" / page).split()) for page in ("quick-start.md", "tutorial.md")) <= 2000
+    assert len(text("docs/declare.md").split()) <= 1000  # with its code
 
 
 def test_path_defines_at_most_12_terms() -> None:

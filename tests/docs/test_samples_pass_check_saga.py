@@ -83,6 +83,9 @@ CHECKED_BY = {
         "count": "points.py:Reward",
         "send": "vouchers.py:SendVoucher",
     },
+    "docs/test_write_pages.py::test_each_kind_passes_check_saga_with_methods_and_a_request_object": {
+        "declare": "accounts.py:Onboard"
+    },
     "docs/test_write_pages.py::test_credit_passes_check_saga_and_waits_above_its_limit": {
         "approvals": "credits.py:GrantCredit"
     },
@@ -136,11 +139,11 @@ NOT_CHECKED = {
 SHIPPING = """
 from datetime import timedelta
 from temporalio import workflow
-from rescind import Saga, undoable_remote
+from rescind import Create, Saga, undoable_remote
 import checkout
 
 undoable_remote(
-    "book", service="Shipping", undo="cancel", creates=True, idempotent=True, undo_idempotent=True,
+    "book", service="Shipping", undo="cancel", writes=Create(), idempotent=True, undo_idempotent=True,
     refused=["NoCourier"]
 )
 

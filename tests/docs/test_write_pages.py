@@ -26,6 +26,12 @@ def test_declaration_passes_check_saga(page: str, tmp_path: Path) -> None:
     assert_tests_pass_without_a_warning(tmp_path)
 
 
+def test_each_kind_passes_check_saga_with_methods_and_a_request_object(tmp_path: Path) -> None:
+    write_files("docs/declare.md", tmp_path)
+    process = run_pytest(tmp_path, "-s", "--tb=short")
+    assert process.returncode == 0, process.stdout + process.stderr
+
+
 def test_stripe_step_passes_check_saga(tmp_path: Path) -> None:
     write_files("docs/create.md", tmp_path)
     (tmp_path / "conftest.py").write_text(text("tests/docs/scenarios/stripe_server.py"))

@@ -8,7 +8,7 @@ from temporalio.common import RawValue, RetryPolicy
 from temporalio.exceptions import FailureError, is_cancelled_exception
 from temporalio.worker import Worker
 
-from rescind import RecordState, RescindPlugin, Risk, Saga, idempotency_key, undoable_remote
+from rescind import Create, RecordState, RescindPlugin, Risk, Saga, idempotency_key, undoable_remote
 from rescind.cli import connect
 
 with workflow.unsafe.imports_passed_through():
@@ -49,7 +49,7 @@ for tool, undo in [("Charge", "Refund"), ("Ship", "Recall")]:
         tool,
         undo=undo,
         undo_args=lambda args, result: [result],
-        lookup=f"Find{tool}",
+        writes=Create(lookup=f"Find{tool}"),
         lookup_by_key=True,
         idempotent=True,
         undo_idempotent=True,

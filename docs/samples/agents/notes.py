@@ -4,6 +4,7 @@ from pathlib import Path
 
 from langchain_core.tools import tool
 
+from rescind import Create
 from rescind.agents import undoable_tool
 
 
@@ -25,7 +26,7 @@ def delete_note(number: int) -> None:
 ADD_NOTE = undoable_tool(
     add_note,
     undo=delete_note,
-    creates=True,
+    writes=Create(),
     failed_if=lambda result: result.startswith("Error"),
     undoes_remainder=True,  # deleting a missing note does nothing, so the undo can be retried
 )

@@ -7,7 +7,7 @@ chat, and allows a new payment after a refund.
 from temporalio import activity
 
 from activities import charge, find_payment, refund
-from rescind import undoable
+from rescind import Create, undoable
 from rescind.evidence import Refused
 from shop import list_records
 
@@ -23,5 +23,5 @@ def charge_once(order: str, item: str) -> str:
 
 # `acts_on` makes two calls of one response for the same order run one after the other.
 CHARGE_ONCE = undoable(
-    charge_once, undo=refund, lookup=find_payment, idempotent=True, acts_on=("orders/{order}",)
+    charge_once, undo=refund, writes=Create(lookup=find_payment), idempotent=True, acts_on=("orders/{order}",)
 )

@@ -2,7 +2,7 @@
 
 from temporalio import activity
 
-from rescind import idempotency_key, require_approval, undoable
+from rescind import Create, idempotency_key, require_approval, undoable
 from shop import Service
 
 vouchers = Service("voucher")
@@ -24,4 +24,4 @@ def revoke_voucher(voucher: str) -> None:
     vouchers.cancel(voucher, key=idempotency_key())
 
 
-VOUCHER = undoable(issue_voucher, undo=revoke_voucher, lookup=find_voucher, idempotent=True)
+VOUCHER = undoable(issue_voucher, undo=revoke_voucher, writes=Create(lookup=find_voucher), idempotent=True)

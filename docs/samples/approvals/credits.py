@@ -4,7 +4,7 @@ from datetime import timedelta
 
 from temporalio import activity, workflow
 
-from rescind import Saga, idempotency_key, require_approval, undoable
+from rescind import Create, Saga, idempotency_key, require_approval, undoable
 
 OPTIONS = workflow.ActivityConfig(start_to_close_timeout=timedelta(seconds=20))
 granted: dict[str, tuple[str, int]] = {}  # the fake provider's credits, by idempotency key
@@ -27,7 +27,13 @@ async def grant_credit(customer: str, cents: int) -> str:
     return idempotency_key()
 
 
-undoable(grant_credit, undo=revoke_credit, lookup=find_credit, idempotent=True, undoes_remainder=True)
+undoable(
+    grant_credit,
+    undo=revoke_credit,
+    writes=Create(lookup=find_credit),
+    idempotent=True,
+    undoes_remainder=True,
+)
 
 
 @workflow.defn

@@ -10,7 +10,7 @@ import os
 import requests
 from temporalio import activity
 
-from rescind import idempotency_key, undoable
+from rescind import Create, idempotency_key, undoable
 from rescind.evidence import Evidence, http
 
 
@@ -70,7 +70,7 @@ def void_label(label: str) -> None:
 undoable(
     buy_label,
     undo=void_label,
-    lookup=find_label,
+    writes=Create(lookup=find_label),
     idempotent=False,
     undoes_remainder=True,
     classify_error=classify_sdk_error,

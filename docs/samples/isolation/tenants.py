@@ -6,7 +6,7 @@ from datetime import timedelta
 from temporalio import activity, workflow
 from temporalio.exceptions import ApplicationError
 
-from rescind import Saga, undoable
+from rescind import GetOrCreate, Saga, undoable
 
 with workflow.unsafe.imports_passed_through():
     import psycopg
@@ -34,6 +34,10 @@ def unregister(name: str, owner: str) -> None:
         del owners[name]
 
 
+def find_registration(name: str, owner: str) -> bool | None:
+    return owners.get(name) == owner or None
+
+
 def find_database(name: str) -> str | None:
     with connect() as db:
         return name if db.execute("select 1 from pg_database where datname = %s", [name]).fetchone() else None
@@ -56,19 +60,17 @@ def drop_database(name: str) -> None:
 undoable(
     register,
     undo=unregister,
+    writes=GetOrCreate("{name}/{owner}", lookup=find_registration),
     idempotent=True,
     undoes_remainder=True,
-    detect_conflicts=False,  # `unregister` itself checks whose name it is, and that nothing uses it
     rejected=["Taken"],
 )
 undoable(
     create_database,
     undo=drop_database,
-    lookup=find_database,
-    lookup_by_key=False,
+    writes=GetOrCreate("{name}", lookup=find_database),
     idempotent=True,
     undoes_remainder=True,
-    effect_id=lambda args, _: args.name,
 )
 
 

@@ -5,7 +5,7 @@ from temporalio import activity, workflow
 from temporalio.exceptions import ApplicationError
 from temporalio.worker import Worker
 
-from rescind import RescindPlugin, Saga, undoable
+from rescind import Overwrite, RescindPlugin, Saga, undoable
 from rescind.cli import connect
 
 addresses = {"ada": "Rome"}
@@ -24,12 +24,8 @@ async def get_address(customer: str) -> str:
 undoable(
     set_address,
     undo=set_address,
-    state=get_address,
-    restores="city",
+    writes=Overwrite("customers/{customer}", state=get_address, restores="city"),
     idempotent=True,
-    undo_idempotent=True,
-    acts_on=("customers/{customer}",),
-    lock=True,
 )
 
 

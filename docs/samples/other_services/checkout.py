@@ -7,14 +7,14 @@ from temporalio.client import WorkflowFailureError
 from temporalio.exceptions import ApplicationError
 from temporalio.worker import Worker
 
-from rescind import RescindPlugin, Saga, undoable_remote
+from rescind import Create, RescindPlugin, Saga, undoable_remote
 from rescind.cli import connect
 
 undoable_remote(
     "Charge",
     parameters=["order"],
     undo="Refund",
-    lookup="FindCharge",
+    writes=Create(lookup="FindCharge"),
     lookup_by_key=True,
     idempotent=True,
     undo_idempotent=True,

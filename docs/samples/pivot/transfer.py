@@ -4,7 +4,7 @@ from datetime import timedelta
 
 from temporalio import activity, workflow
 
-from rescind import Risk, idempotency_key, undoable
+from rescind import Create, Risk, idempotency_key, undoable
 
 OPTIONS = workflow.ActivityConfig(start_to_close_timeout=timedelta(seconds=20))
 balances, full_mailboxes = {"ada": 100, "ben": 0}, {"ben"}
@@ -55,8 +55,10 @@ async def send_receipt(account: str) -> None:
     sent_keys.add(idempotency_key())
 
 
-undoable(withdraw, undo=refund, lookup=find_entry, idempotent=True, rejected=[Declined])
-undoable(deposit, undo=None, risk=Risk.HIGH, lookup=find_entry, idempotent=True, rejected=[Declined])
+undoable(withdraw, undo=refund, writes=Create(lookup=find_entry), idempotent=True, rejected=[Declined])
+undoable(
+    deposit, undo=None, risk=Risk.HIGH, writes=Create(lookup=find_entry), idempotent=True, rejected=[Declined]
+)
 undoable(send_receipt, undo=None, risk=Risk.HIGH, idempotent=True, rejected=[Declined])
 
 

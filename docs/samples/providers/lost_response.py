@@ -8,7 +8,7 @@ from temporalio.client import WorkflowFailureError
 from temporalio.exceptions import ApplicationError
 from temporalio.worker import Worker
 
-from rescind import RescindPlugin, Saga, get_saga_report, idempotency_key, undoable
+from rescind import Create, RescindPlugin, Saga, get_saga_report, idempotency_key, undoable
 from rescind.cli import connect
 
 payments: dict[str, str] = {}  # the provider's payments, with the key of each
@@ -39,7 +39,7 @@ async def refund(payment: str) -> None:
 undoable(
     charge,
     undo=refund,
-    lookup=find_payment,
+    writes=Create(lookup=find_payment),
     idempotent=False,  # a repeated request would charge again
     undoes_remainder=True,  # a repeated refund finds nothing left to refund
     max_provider_delay=timedelta(0),  # this provider never acts after the call has ended

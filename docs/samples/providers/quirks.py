@@ -5,7 +5,7 @@ from itertools import count
 
 from temporalio import activity
 
-from rescind import Applied, Retries, idempotency_key, undoable
+from rescind import Applied, Create, CreateNamed, GetOrCreate, Increment, Retries, idempotency_key, undoable
 
 ACCOUNT_ID = "acct-live"
 numbers = count(1)
@@ -34,18 +34,14 @@ async def find_ticket(order: str) -> str | None:
 
 
 # The help desk has no idempotency keys, and no field in which to store one, so the lookup searches by order. Rescind
-# also runs it before the call, and never closes a ticket that existed then. The lock keeps other sagas from opening a
-# ticket meanwhile, and `effect_id` says that the call's result identifies the ticket that this step opened.
+# also runs it before the call, and never closes a ticket that existed then. Other sagas wait before they open a
+# ticket for the same order.
 undoable(
     open_ticket,
     undo=close_ticket,
-    lookup=find_ticket,
-    lookup_by_key=False,  # it searches by order
+    writes=CreateNamed("tickets/{order}", lookup=find_ticket),
     idempotent=False,
     undoes_remainder=True,  # closing a closed ticket does nothing
-    effect_id=lambda args, ticket: ticket,
-    acts_on=("tickets/{order}",),
-    lock=True,
 )
 
 
@@ -66,11 +62,9 @@ async def find_member(group: str, user: str) -> bool | None:
 undoable(
     add_member,
     undo=remove_member,
-    lookup=find_member,
-    lookup_by_key=False,
+    writes=GetOrCreate("{group}/{user}", lookup=find_member),
     idempotent=True,
     undoes_remainder=True,
-    effect_id=lambda args, _: f"{args.group}/{args.user}",
 )
 
 
@@ -98,7 +92,7 @@ async def find_points() -> str | None:
     return idempotency_key() if points.get(idempotency_key()) else None
 
 
-undoable(add_points, undo=subtract_points, lookup=find_points, idempotent=True, detect_conflicts=False)
+undoable(add_points, undo=subtract_points, writes=Increment(lookup=find_points), idempotent=True)
 
 
 @activity.defn
@@ -123,11 +117,9 @@ undoable(
     undo=delete_account,
     undo_retries=Retries(maximum_attempts=20, maximum_interval=timedelta(minutes=1)),
     undo_timeout=timedelta(seconds=20),
-    lookup=find_account,
-    lookup_by_key=False,
+    writes=GetOrCreate("{user}", lookup=find_account),
     idempotent=True,
     undoes_remainder=True,
-    effect_id=lambda _, user: user,
 )
 
 
@@ -157,7 +149,7 @@ book_seat, cancel_seat, find_seat = define_keyed_provider("book_seat", "cancel_s
 undoable(
     add_record,
     undo=delete_record,
-    lookup=find_record,
+    writes=Create(lookup=find_record),
     idempotent=False,
     undoes_remainder=True,
     max_provider_delay=timedelta(minutes=2),
@@ -165,13 +157,21 @@ undoable(
 undoable(
     create_server,
     undo=delete_server,
-    lookup=find_server,
+    writes=Create(lookup=find_server),
     idempotent=True,
     verify_within=timedelta(minutes=10),
 )
 undoable(
-    create_invoice, undo=void_invoice, lookup=find_invoice, idempotent=True, system=lambda args: ACCOUNT_ID
+    create_invoice,
+    undo=void_invoice,
+    writes=Create(lookup=find_invoice),
+    idempotent=True,
+    system=lambda args: ACCOUNT_ID,
 )
 undoable(
-    book_seat, undo=cancel_seat, lookup=find_seat, idempotent=True, failed_if=lambda result: "error" in result
+    book_seat,
+    undo=cancel_seat,
+    writes=Create(lookup=find_seat),
+    idempotent=True,
+    failed_if=lambda result: "error" in result,
 )

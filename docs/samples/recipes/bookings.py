@@ -11,7 +11,7 @@ import os
 from sqlalchemy import create_engine, text
 from temporalio import activity
 
-from rescind import idempotency_key, undoable
+from rescind import Create, idempotency_key, undoable
 
 engine = create_engine(os.environ["BOOKINGS_URL"])
 
@@ -36,4 +36,4 @@ def unbook(key: str) -> None:
         db.execute(text("delete from bookings where step = :key"), {"key": key})
 
 
-undoable(book, undo=unbook, lookup=find_booking, idempotent=True, undoes_remainder=True)
+undoable(book, undo=unbook, writes=Create(lookup=find_booking), idempotent=True, undoes_remainder=True)

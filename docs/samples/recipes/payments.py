@@ -6,7 +6,7 @@ from typing import Any
 import httpx
 from temporalio import activity
 
-from rescind import idempotency_key, undoable
+from rescind import Create, idempotency_key, undoable
 from rescind.evidence import http
 
 client = httpx.Client(timeout=5)  # shorter than the activity's timeout
@@ -35,7 +35,7 @@ def refund(payment: str) -> None:
 undoable(
     charge,
     undo=refund,
-    lookup=find_payment,
+    writes=Create(lookup=find_payment),
     idempotent=True,
     classify_error=http.proves,
     system=lambda args: os.environ["PAYMENTS_URL"],

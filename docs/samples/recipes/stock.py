@@ -5,6 +5,7 @@ import os
 from sqlalchemy import create_engine, text
 from sqlalchemy.orm import Session, sessionmaker
 
+from rescind import Increment
 from rescind.sql import marker_table_ddl, undoable_transaction
 
 sessions = sessionmaker(create_engine(os.environ["STOCK_URL"]))
@@ -21,7 +22,7 @@ def return_item(db: Session, item: str) -> None:
 
 
 STEP = undoable_transaction(
-    sessions, take_item, undo=return_item, rejected=["NoResultFound"], detect_conflicts=False
+    sessions, take_item, undo=return_item, writes=Increment(), rejected=["NoResultFound"]
 )
 reserve, release = STEP.do, STEP.undo  # ordinary activities, without the `db` parameter
 

@@ -15,7 +15,7 @@ from datetime import timedelta
 from temporalio import activity, workflow
 from temporalio.exceptions import ApplicationError
 
-from rescind import Saga, undoable_remote
+from rescind import Create, Saga, undoable_remote
 
 with workflow.unsafe.imports_passed_through():
     from payments import UNPAID, cancel_payment, create, find_paid, ship
@@ -37,7 +37,7 @@ undoable_remote(
     await_payment,
     undo=cancel_payment,
     undo_args=lambda args, payment: [payment],
-    lookup=find_paid,
+    writes=Create(lookup=find_paid),
     lookup_by_key=True,
     idempotent=True,
     undo_idempotent=True,

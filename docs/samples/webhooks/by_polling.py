@@ -10,7 +10,7 @@ from temporalio import activity, workflow
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ApplicationError, ApplicationErrorCategory
 
-from rescind import Saga, undoable
+from rescind import Create, Saga, undoable
 
 with workflow.unsafe.imports_passed_through():
     from payments import UNPAID, cancel_payment, create, find_paid, ship
@@ -28,7 +28,7 @@ async def poll_payment(order: str) -> str:
     return payment["id"]
 
 
-undoable(poll_payment, undo=cancel_payment, lookup=find_paid, lookup_by_key=True, idempotent=True)
+undoable(poll_payment, undo=cancel_payment, writes=Create(lookup=find_paid), idempotent=True)
 
 
 @workflow.defn

@@ -12,7 +12,7 @@ from datetime import timedelta
 from temporalio import activity, workflow
 from temporalio.exceptions import ApplicationError
 
-from rescind import Saga, idempotency_key, undoable
+from rescind import Create, Saga, idempotency_key, undoable
 
 with workflow.unsafe.imports_passed_through():
     from payments import UNPAID, cancel_payment, create, send, ship
@@ -30,7 +30,7 @@ async def find_created(order: str) -> str | None:
     return payment["id"] if payment and payment["status"] not in ("voided", "refunded") else None
 
 
-undoable(create_payment, undo=cancel_payment, lookup=find_created, lookup_by_key=True, idempotent=True)
+undoable(create_payment, undo=cancel_payment, writes=Create(lookup=find_created), idempotent=True)
 
 
 @workflow.defn

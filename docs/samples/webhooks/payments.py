@@ -6,7 +6,7 @@ from typing import Any
 import httpx
 from temporalio import activity
 
-from rescind import Applied, idempotency_key, undoable
+from rescind import Applied, Create, idempotency_key, undoable
 
 UNPAID = ("declined", "voided", "refunded")
 client = httpx.AsyncClient(timeout=5)
@@ -53,4 +53,4 @@ async def recall(order: str) -> None:
     print("recalled", order, "if it was on its way")
 
 
-undoable(ship, undo=recall, creates=True, idempotent=True, undo_if_unsure=True, undoes_remainder=True)
+undoable(ship, undo=recall, writes=Create(), idempotent=True, undo_if_unsure=True, undoes_remainder=True)

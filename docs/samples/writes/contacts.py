@@ -4,7 +4,7 @@ from datetime import timedelta
 
 from temporalio import activity, workflow
 
-from rescind import Saga, undoable
+from rescind import Overwrite, Saga, undoable
 
 with workflow.unsafe.imports_passed_through():
     from fake_api import api
@@ -34,10 +34,7 @@ def restore_contact(email: str, fields: dict[str, str] | None) -> None:
 undoable(
     put_contact,
     undo=restore_contact,
-    state=get_contact,
-    restores="fields",
-    acts_on=("contacts/{email}",),
-    lock=True,
+    writes=Overwrite("contacts/{email}", state=get_contact, restores="fields"),
     idempotent=True,
     undo_idempotent=True,
     classify_error=http.proves,

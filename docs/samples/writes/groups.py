@@ -4,7 +4,7 @@ from datetime import timedelta
 
 from temporalio import activity, workflow
 
-from rescind import Saga, undoable
+from rescind import GetOrCreate, Saga, undoable
 
 with workflow.unsafe.imports_passed_through():
     from fake_api import api
@@ -31,9 +31,7 @@ def find_member(group: str, user: str) -> str | None:
 undoable(
     add_member,
     undo=remove_member,
-    lookup=find_member,
-    lookup_by_key=False,
-    effect_id=lambda args, _: f"{args.group}/{args.user}",
+    writes=GetOrCreate("{group}/{user}", lookup=find_member),
     idempotent=True,
     undoes_remainder=True,
     classify_error=http.proves,

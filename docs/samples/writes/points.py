@@ -4,7 +4,7 @@ from datetime import timedelta
 
 from temporalio import activity, workflow
 
-from rescind import Saga, idempotency_key, undoable
+from rescind import Increment, Saga, idempotency_key, undoable
 
 with workflow.unsafe.imports_passed_through():
     from fake_api import api
@@ -34,8 +34,7 @@ def find_entry() -> str | None:  # this search omits a reversed entry
 undoable(
     add_points,
     undo=subtract_points,
-    lookup=find_entry,
-    detect_conflicts=False,
+    writes=Increment(lookup=find_entry),
     idempotent=True,
     classify_error=http.proves,
 )

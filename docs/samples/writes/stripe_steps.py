@@ -8,7 +8,7 @@ import os
 import stripe
 from temporalio import activity
 
-from rescind import Applied, idempotency_key, undoable
+from rescind import Applied, Create, idempotency_key, undoable
 from rescind.evidence import Unproven
 from rescind.evidence.stripe import proves
 
@@ -60,8 +60,7 @@ def refund(payment: str) -> None:
 undoable(
     charge_card,
     undo=refund,
-    lookup=find_payment,
-    lookup_by_key=True,
+    writes=Create(lookup=find_payment),
     idempotent=False,
     undoes_remainder=True,
     classify_error=proves,

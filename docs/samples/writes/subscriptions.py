@@ -4,7 +4,7 @@ from datetime import timedelta
 
 from temporalio import activity, workflow
 
-from rescind import Saga, undoable
+from rescind import Overwrite, Saga, undoable
 
 with workflow.unsafe.imports_passed_through():
     from fake_api import api
@@ -25,12 +25,8 @@ def get_plan(customer: str) -> str:
 undoable(
     set_plan,
     undo=set_plan,
-    state=get_plan,
-    restores="plan",
-    acts_on=("plans/{customer}",),
-    lock=True,
+    writes=Overwrite("plans/{customer}", state=get_plan, restores="plan"),
     idempotent=True,
-    undo_idempotent=True,
     classify_error=http.proves,
 )
 

@@ -4,7 +4,7 @@ from datetime import timedelta
 
 from temporalio import activity, workflow
 
-from rescind import Risk, Saga, idempotency_key, undoable
+from rescind import Create, Risk, Saga, idempotency_key, undoable
 
 with workflow.unsafe.imports_passed_through():
     from fake_api import api
@@ -29,7 +29,7 @@ undoable(
     send_voucher,
     undo=None,
     risk=Risk.HIGH,
-    lookup=find_message,
+    writes=Create(lookup=find_message),
     idempotent=True,
     classify_error=http.proves,
 )

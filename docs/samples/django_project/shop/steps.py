@@ -3,6 +3,7 @@
 from django.db import connection
 from django.db.models import F
 
+from rescind import Create, Increment
 from rescind.sql import undoable_transaction
 from shop.models import Item, Order
 
@@ -17,7 +18,7 @@ def return_item(db, item: str) -> None:
 
 
 TAKE = undoable_transaction(
-    connection, take_item, undo=return_item, rejected=[Item.DoesNotExist], detect_conflicts=False
+    connection, take_item, undo=return_item, writes=Increment(), rejected=[Item.DoesNotExist]
 )
 
 
@@ -29,5 +30,5 @@ def delete_order(db, order: int) -> None:
     Order.objects.filter(pk=order).delete()
 
 
-ORDER = undoable_transaction(connection, create_order, undo=delete_order, detect_conflicts=False)
+ORDER = undoable_transaction(connection, create_order, undo=delete_order, writes=Create())
 ACTIVITIES = [*ORDER.activities, *TAKE.activities]
