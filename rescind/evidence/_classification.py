@@ -3,7 +3,7 @@
 import logging
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import TypeAlias
 
@@ -41,6 +41,7 @@ class Evidence:
     nothing_happened: bool
     try_again: bool
     retry_after: float | None = None
+    _follows_request: bool = field(default=False, compare=False, repr=False, kw_only=True)
 
     @property
     def outcome(self) -> AttemptOutcome:
@@ -73,7 +74,14 @@ Proves: TypeAlias = Callable[[BaseException], Evidence | None]
 
 def cover_whole_call(evidence: Evidence | None, *, is_first_request: bool) -> Evidence | None:
     """Extend the evidence about one request to a client's call, in which an earlier request may have taken effect."""
-    return evidence if evidence is None or is_first_request else UNKNOWN.after(evidence.retry_after)
+    if evidence is None or is_first_request:
+        return evidence
+    return replace(UNKNOWN.after(evidence.retry_after), _follows_request=True)
+
+
+def follows_request(evidence: Evidence | None) -> bool:
+    """Return whether a classifier has seen that its error follows another request of the same call."""
+    return evidence is not None and evidence._follows_request  # pyright: ignore[reportPrivateUsage]  # noqa: SLF001  (the same module)
 
 
 class StatedEvidence(Exception):

@@ -10,13 +10,12 @@ connect() raises the operating system's error.
 
 from collections.abc import Iterator
 
-import requests
 from docker import errors
-from urllib3.exceptions import NewConnectionError
 
 from rescind.evidence._classification import NOTHING, REFUSED, Evidence, cover_whole_call
 from rescind.evidence._exception_utils import list_frames
 from rescind.evidence._http_status import proves_status
+from rescind.evidence._requests_errors import follows_other_request, has_failed_to_connect
 
 _PERMANENT_UNSENT_ERRORS = (
     errors.InvalidArgument,
@@ -27,10 +26,6 @@ _PERMANENT_UNSENT_ERRORS = (
     errors.TLSParameterError,
 )
 """Raised before the SDK contacts the engine. ContainerError, by contrast, is raised after the container ran."""
-
-_SOCKET_CONNECT_ERRORS = (FileNotFoundError, ConnectionRefusedError, PermissionError, NewConnectionError)
-"""Raised by connect() on a Unix or TCP socket. A connection that drops later raises other errors."""
-
 
 _FIRST_REQUESTS = {"run": ("create_container", "pull"), "exec_run": ("exec_create",)}
 """For the SDK's methods that write several times, the API calls that follow no write."""
@@ -55,10 +50,7 @@ def _was_resent(error: BaseException) -> bool:
     if isinstance(error, errors.APIError) and error.response is not None:
         retries = getattr(error.response.raw, "retries", None)
         return bool(error.response.history or (retries and retries.history))
-    return any(
-        names.count("urlopen") > 1 or "resolve_redirects" in names
-        for names in (_list_functions(e, "requests", "urllib3") for e in _iter_wrapped_errors(error))
-    )
+    return follows_other_request(error)
 
 
 def _follows_other_writes(error: BaseException) -> bool:
@@ -88,20 +80,8 @@ def _classify_request(error: BaseException) -> Evidence | None:
         if error.response is None:
             return None
         return proves_status(error.response.status_code, error.response.headers)
-    if isinstance(error, requests.exceptions.ConnectTimeout):
+    if has_failed_to_connect(error):
         return NOTHING
-    if isinstance(error, requests.exceptions.ConnectionError):
-        causes = _iter_wrapped_errors(error)
-        never_connected = any(isinstance(cause, _SOCKET_CONNECT_ERRORS) for cause in causes)
-        return NOTHING if never_connected else None
     if type(error) is errors.DockerException:
         return NOTHING  # raised by the client constructor, which only reads the engine version
     return REFUSED if isinstance(error, _PERMANENT_UNSENT_ERRORS) else None
-
-
-def _iter_wrapped_errors(error: BaseException) -> Iterator[BaseException]:
-    """Yield the error and the errors it wraps, which requests and urllib3 store in `args` and `reason`."""
-    yield error
-    for inner in (*error.args, getattr(error, "reason", None)):
-        if isinstance(inner, BaseException):
-            yield from _iter_wrapped_errors(inner)

@@ -11,7 +11,7 @@ telemetry does not give the number of retries, only a 400, 402 or 404 to a POST 
 
 Sources: Stripe's API reference, "Errors" and "Idempotent requests" (a key still in use returns 409; a key reused with
 other parameters returns 400 and has no effect), and "Advanced error handling" (rate limits and authentication come
-before the idempotency layer). Stripe's `HTTPXClient` keeps the httpx error as the cause.
+before the idempotency layer). The client keeps the error of requests or httpx as the cause.
 """
 
 import sys
@@ -21,9 +21,10 @@ from typing import Any
 
 import stripe
 
-from rescind.evidence._classification import Evidence, cover_whole_call
+from rescind.evidence._classification import NOTHING, Evidence, cover_whole_call
 from rescind.evidence._exception_utils import list_frames
 from rescind.evidence._http_status import proves_status
+from rescind.evidence._requests_errors import follows_other_request, has_failed_to_connect
 from rescind.evidence.http import proves as http_proves
 
 _REPLAYED_STATUSES = (400, 402, 404)
@@ -43,8 +44,14 @@ def proves(error: BaseException) -> Evidence | None:
         return cover_whole_call(evidence, is_first_request=_answers_whole_call(error))
     frames = list_frames(error, "stripe._http_client")
     counts = [frame.f_locals["num_retries"] for frame in frames if "num_retries" in frame.f_locals]
-    cause = http_proves(error.__cause__) if error.__cause__ is not None else None
+    cause = _classify_cause(error.__cause__) if error.__cause__ is not None else None
     return cover_whole_call(cause, is_first_request=counts == [0] or not frames)
+
+
+def _classify_cause(error: BaseException) -> Evidence | None:
+    if has_failed_to_connect(error):
+        return cover_whole_call(NOTHING, is_first_request=not follows_other_request(error))
+    return http_proves(error)
 
 
 def _answers_whole_call(error: stripe.StripeError) -> bool:

@@ -289,17 +289,18 @@ def explain_several_writes() -> str:
 def explain_client_retry() -> str:
     """Advise on a client that resent a write which the provider had applied."""
     return (
-        "The call sent the request again by itself, which Rescind cannot see. Turn off the client's own retries, or "
+        "The call sent the request again by itself. Turn off the client's own retries, or "
         "send the step's idempotency key with every copy"
     )
 
 
-def explain_wrong_recovered_result() -> str:
+def explain_wrong_recovered_result(tool: AnyTool) -> str:
     """Advise on a step that recovered from a lost response with a result that its compensation cannot use."""
-    return (
+    return get_step_kind(tool).adapt_advice(
+        tool,
         "After the lost response, the retry or the lookup gave another result than the first call, so the undo missed "
         "the effect. Make both return what that call would have returned. To restore a previous value, declare "
-        "`writes=Overwrite(...)`, because a retry reads the new one"
+        "`writes=Overwrite(...)`, because a retry reads the new one",
     )
 
 
@@ -338,7 +339,9 @@ def explain_lost_work(tool: AnyTool, *, is_from_saga: bool = True) -> str:
     """
     kind = get_step_kind(tool)
     if _takes_named_kinds(tool):
-        return f"{_choose_kind_of_shared_record(tool)}. Or {_NARROW_UNDO}"
+        return (
+            f"If each call makes a record of its own, {_NARROW_UNDO}. {_choose_kind_of_shared_record(tool)}"
+        )
     if tool.effect_id and is_from_saga:
         return f"`effect_id` is false: it must return one ID for all calls that share an effect. Or {_NARROW_UNDO}"
     by_id = kind.adapt_advice(tool, ", declare `effect_id`") if is_from_saga else ""
@@ -398,7 +401,7 @@ def _choose_kind_of_shared_record(tool: AnyTool) -> str:
                 "set, declare `writes=GetOrCreate(...)`"
             )
         case _:
-            advice = f"A second equal call made no record of its own. Declare {unchanged}, or {replaced}"
+            advice = f"If a second equal call makes no record of its own, declare {unchanged}, or {replaced}"
     return kind.adapt_advice(tool, advice)
 
 
@@ -433,6 +436,7 @@ def explain_shared_effect(tool: AnyTool) -> str:
     advice = "If a second call succeeds on the same record, `writes=GetOrCreate(...)` would avoid the alert."
     if isinstance(kind.writes, CreateNamed):
         advice += ' If it fails with "already exists", so would listing that error as a decline.'
+        advice += f" If it makes another record, declare `writes=Create(...)`, and {_SEARCH_BY_KEY}."
     return kind.adapt_advice(tool, advice)
 
 

@@ -51,7 +51,7 @@ def find_payment(customer: str) -> Applied[str] | None:
 @activity.defn
 def refund(payment: str) -> None:
     try:
-        client.v1.refunds.create({"payment_intent": payment}, {"idempotency_key": idempotency_key()})
+        client.v1.refunds.create({"payment_intent": payment})
     except stripe.InvalidRequestError as error:
         if error.code != "charge_already_refunded":
             raise

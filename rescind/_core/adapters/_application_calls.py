@@ -22,11 +22,13 @@ _is_blocking = ContextVar("rescind_is_blocking", default=False)
 """Whether a synchronous form was called outside a worker, as in a unit test. It then stays in the caller's thread."""
 
 
-async def call_application(function: AnyFunction, args: Sequence[Any], *, is_forward: bool = False) -> Any:
-    """Call a function of a declaration. `is_forward` means that it is the step's activity."""
+async def call_application(
+    function: AnyFunction, args: Sequence[Any], *, is_forward: bool = False, is_undo: bool = False
+) -> Any:
+    """Call a function of a declaration. `is_forward` means that it is the step's activity, and `is_undo` its undo."""
     attempt = get_current_attempt()
     if attempt and attempt.caller:
-        return await attempt.caller.call(function, args, is_forward=is_forward)
+        return await attempt.caller.call(function, args, is_forward=is_forward, is_undo=is_undo)
     if _is_blocking.get():
         return wait_if_awaitable(function(*args))
     value = function(*args) if is_async(function) else await asyncio.to_thread(function, *args)

@@ -139,7 +139,10 @@ def format_advice(tool: AnyTool, errors: Sequence[OwnError | None]) -> str:
 def _format_lookup_advice(tool: AnyTool) -> str:
     kind = get_step_kind(tool)
     write = "Increment" if tool.detect_conflicts is False else "Create"
-    option = "lookup=" if kind is TOOL_KIND else f"writes={write}(lookup=...)"
+    is_locked_by_keywords = (
+        tool.lock and not kind.writes
+    )  # such as an overwrite, which neither kind describes
+    option = "lookup=" if kind is TOOL_KIND or is_locked_by_keywords else f"writes={write}(lookup=...)"
     return kind.adapt_advice(tool, f"declare {option} with a function that finds the call's effect")
 
 

@@ -115,6 +115,7 @@ class ReturnedCompensation(FrozenModel):
         was_unguarded: Whether it was such a repeat, which neither a key nor the lookup made safe as expected.
         was_blind: Whether the lookup had found nothing by a key that the step's call may not have sent.
         was_found_without_key: Whether a lookup that was expected to search by key had found the effect in another way.
+        resent: The names of the writes that its client has sent twice, although it is not safe to repeat.
         at: When it last returned.
     """
 
@@ -127,6 +128,7 @@ class ReturnedCompensation(FrozenModel):
     was_unguarded: bool = False
     was_blind: bool = False
     was_found_without_key: bool = False
+    resent: tuple[str, ...] = ()
     at: datetime
 
 

@@ -70,6 +70,7 @@ from rescind._core.saga._scheduling import choose_id, start_internal_activity
 from rescind._core.saga._stack import push_step
 from rescind._core.saga._state import SagaContext, get_inherited_header
 from rescind._core.saga._step import raise_if_cancelled
+from rescind._core.wire._request_log import is_request_name
 from rescind._temporal_compat import get_workflow_name, get_workflow_run_method, set_workflow_run_method
 
 _CHECKS_PLUGIN = "rescind_checks_plugin"
@@ -244,7 +245,8 @@ def _add_unannounced_calls(context: SagaContext, report: SagaReport | SagaCheckp
     """Let the parent's rollback alert about a child's calls, unless the child's own rollback has dealt with them."""
     if isinstance(report, SagaReport):
         if not report.tally.undone or report.error == CANCELLED_ERROR:
-            context.note_undeclared_calls(report.beside)
+            # The worker has told operators about a step's requests.
+            context.note_undeclared_calls(name for name in report.beside if not is_request_name(name))
     elif calls := report.unannounced:
         context.note_undeclared_calls(calls.undeclared)
         context.passed_calls.add_unjoined(calls.unjoined)

@@ -129,7 +129,7 @@ class FurtherRuns:
                 found=verdict,
                 why="the completed saga was then undone",
                 advice=self.evaluator.advise_on_known_undo(step, result)
-                or f"{step}: {_advice.explain_wrong_recovered_result()}",
+                or f"{step}: {_advice.explain_wrong_recovered_result(result.injector.tools[step])}",
             )
             for key, fault in plan.items()
             if key in result.injector.reached and (step := result.injector.steps[key])

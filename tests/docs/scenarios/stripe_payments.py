@@ -41,6 +41,22 @@ def test_refund_by_hand_leaves_nothing_to_undo(customer):
     assert len(client.v1.refunds.list({"payment_intent": payment}).data) == 1
 
 
+def test_refund_is_retried_under_a_new_key(customer, monkeypatch):
+    """Stripe answers a repeated key with its saved response, even if that was a 500."""
+    step, keys = new_step(), []
+    payment = step.run(charge_card, customer, "pm_card_visa", 5000)
+    send = stripe.RequestsClient.request
+
+    def note_key(http_client, method, url, headers, *args, **options):
+        keys.append(headers["Idempotency-Key"])
+        return send(http_client, method, url, headers, *args, **options)
+
+    monkeypatch.setattr(stripe.RequestsClient, "request", note_key)
+    for _ in range(2):
+        step.run(refund, payment)
+    assert len(set(keys)) == 2
+
+
 def test_unconfirmed_payment_is_no_success(customer):
     debit = {"type": "sepa_debit", "sepa_debit": {"iban": "DE89370400440532013000"}}
     step = new_step()

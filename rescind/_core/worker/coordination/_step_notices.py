@@ -24,6 +24,7 @@ from rescind._core.protocol._payloads import Notice, NoticeText, StepRef
 from rescind._core.protocol._pivot_advice import Option, format_options
 from rescind._core.protocol._undo_rules import REPEAT_WARNING
 from rescind._core.temporal_reads._workflow_status import describe_workflow_or_none
+from rescind._core.wire._request_log import Doubt
 from rescind._core.worker.coordination._start_recovery import send_notice
 from rescind._core.worker.runtime._attempt import get_client
 from rescind._core.worker.runtime._runtime import WorkerRuntime
@@ -36,6 +37,9 @@ _UNREPEATED_ADVICE = (
     "the compensation undoes just what remains, or authoritative_lookup=True only if it makes one write and the lookup "
     "never lags"
 )
+
+_SHARED_PREFIX = "undeclared-call/"
+"""Starts the key of a notice that all sagas share."""
 
 _CHECK_SECOND_UNDO = "check with the provider. If the step was undone twice, correct that by hand"
 
@@ -135,8 +139,7 @@ async def report_overruled_error(runtime: WorkerRuntime, step: StepRef, error_ty
         world="the step counts as successful, although its activity never returned and may have stopped halfway",
         to_do=(
             f"{_format_adoption_advice(step)}. An idempotent step whose compensation is harmless in any case can "
-            "declare undo_if_unsure=True instead. List the error in rejected= only if it means that the provider "
-            "refused a duplicate request"
+            "declare undo_if_unsure=True instead"
         ),
     )
     await _send_or_resend(runtime, step, text)
@@ -204,6 +207,44 @@ async def report_declined_effect(runtime: WorkerRuntime, step: StepRef, error_na
         ),
     )
     await _send_or_resend(runtime, step, text)
+
+
+async def report_earlier_write(runtime: WorkerRuntime, step: StepRef, written: Doubt) -> None:
+    """Tell operators of a step whose error has followed a request that may have written. All sagas share the notice."""
+    text = NoticeText(
+        key=_name_shared_doubt(step, written, "earlier"),
+        what=f"{step.step} has failed without an effect, but had already sent {', '.join(written.names)}",
+        world="no rollback removes what those requests have written, and a retry sends them again",
+        to_do=(
+            "if a request writes something, remove that by hand, and give the request a step of its own. "
+            f"{written.remedy}"
+        ),
+    )
+    await _send_or_resend(runtime, step, text)
+
+
+async def report_resent_request(
+    runtime: WorkerRuntime, step: StepRef, resent: Doubt, *, is_undo: bool = False
+) -> None:
+    """Alert to a write that a client has repeated. Unless it was the main write, all sagas share the notice."""
+    sender = f"the compensation of {step.step}" if is_undo else step.step
+    own_key = f"resent-{'undo' if is_undo else 'request'}/{step.step}"
+    text = NoticeText(
+        key=own_key if resent.is_main else _name_shared_doubt(step, resent, "resent"),
+        what=f"{sender} sent {', '.join(resent.names)} again after it got no answer",
+        world="the request may have taken effect twice, and the saga knows of only one effect",
+        to_do=(
+            "check with the provider, and reverse any duplicate by hand. To prevent this alert, turn off the "
+            f"client's own retries, or send an idempotency key. {resent.remedy}"
+        ),
+    )
+    await _send_or_resend(runtime, step, text)
+
+
+def _name_shared_doubt(step: StepRef, doubt: Doubt, cause: str) -> str:
+    """Return a key in the group of undeclared calls. It omits the hosts, because each customer may have its own."""
+    senders = sorted({pattern.rpartition(" ")[2] for pattern in doubt.patterns})
+    return f"{_SHARED_PREFIX}{step.tool}#{cause} {' '.join(senders)}"
 
 
 async def report_second_effect(runtime: WorkerRuntime, step: StepRef) -> None:
@@ -335,11 +376,12 @@ async def _send_or_resend(runtime: WorkerRuntime, step: StepRef, text: NoticeTex
 
     Failing the attempt instead would repeat a call that has already returned or raised a final error.
     """
+    send = partial(_send, runtime, step, text)
     try:
-        await _send(runtime, step, text)
+        await send()
     except RPCError as error:
         activity.logger.error(f"an alert is delayed, and is lost if this worker stops ({error}): {text.what}")
-        runtime.steps.resend_in_background(step.saga, text.key, partial(_send, runtime, step, text))
+        runtime.steps.resend_in_background(step.saga, text.key, send)
 
 
 async def _send(runtime: WorkerRuntime, step: StepRef, text: NoticeText) -> None:
@@ -356,7 +398,13 @@ async def _send(runtime: WorkerRuntime, step: StepRef, text: NoticeText) -> None
     queue = get_application_queue((run or activity.info()).task_queue)
     if tool := runtime.catalogue.get(step.tool):
         text = text.model_copy(update={"to_do": get_step_kind(tool).adapt_advice(tool, text.to_do)})
-    notice = Notice(saga=step.saga, task_queue=queue, reference=reference, cause=text)
+    notice = Notice(
+        saga=step.saga,
+        task_queue=queue,
+        reference=reference,
+        cause=text,
+        is_shared=text.key.startswith(_SHARED_PREFIX),
+    )
     await send_notice(get_client(), notice)
 
 

@@ -2,7 +2,8 @@
 
 A client's error answers one request. But boto3 may have resent a conditional put, which then fails because of the
 first, and an SDK may create a record and get a 404 for its poll. So the lookup runs once after the final decline of a
-step's first call, if a classifier inferred it or its class is a known client's. The author's own exception is believed.
+step's first call, if a classifier inferred it or its class is a known client's. The author's own exception is believed,
+unless the call's requests show that it has followed the main write.
 
 | The lookup finds | After a 401, 403 or 404 | After a 402 | After any other decline |
 |---|---|---|---|
@@ -30,11 +31,19 @@ from rescind.evidence import Evidence
 
 
 async def check_decline(
-    state: ForwardState, call: Call[Any], attempt: AttemptContext, error: Exception, evidence: Evidence
+    state: ForwardState,
+    call: Call[Any],
+    attempt: AttemptContext,
+    error: Exception,
+    evidence: Evidence,
+    *,
+    follows_main_write: bool,
 ) -> None:
     """Alert if the call's error is a client's final decline, and the lookup nevertheless finds its effect."""
     is_final_decline = evidence.nothing_happened and not evidence.try_again
-    if not (is_final_decline and state.is_first_call and is_client_decline(state.tool, error)):
+    if not (is_final_decline and state.is_first_call):
+        return
+    if not (follows_main_write or is_client_decline(state.tool, error)):
         return
     statuses = find_statuses(error)
     is_turned_away = not statuses.isdisjoint((401, 403, 404))

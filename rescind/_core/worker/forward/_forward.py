@@ -32,7 +32,7 @@ import asyncio
 import inspect
 import time
 from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager, nullcontext, suppress
+from contextlib import asynccontextmanager, closing, nullcontext, suppress
 from datetime import timedelta
 from typing import Any, NamedTuple, assert_never
 
@@ -68,8 +68,14 @@ from rescind._core.protocol._evidence import Action, Declared, Facts, Finding, S
 from rescind._core.protocol._keys import approval_digest, parse_saga_id
 from rescind._core.protocol._payloads import ForwardInput, StepResult, add_approval_reason
 from rescind._core.protocol._states import RecordState
+from rescind._core.wire._request_log import RequestLog
+from rescind._core.wire._watching import watch_requests
 from rescind._core.worker.coordination._isolation import admit_step
-from rescind._core.worker.coordination._step_notices import report_second_effect, report_second_undo
+from rescind._core.worker.coordination._step_notices import (
+    report_resent_request,
+    report_second_effect,
+    report_second_undo,
+)
 from rescind._core.worker.forward._forward_failures import record_failure
 from rescind._core.worker.forward._forward_results import (
     AppliedCall,
@@ -382,9 +388,14 @@ class ForwardAttempt:
             await record_failure(self._state, error, attempt, call=call)
         if not recovered and self._is_second_effect(call, result):
             await report_second_effect(self.runtime, self.params)
+        if self._state.forbids_repeat and (resent := self._state.requests.find_resent_write()):
+            await report_resent_request(self.runtime, self.params, resent)
+            self._state.doubtful_requests = resent.names
         step_result = await record_success(
             self._state, mark_failed(applied) if self._is_cut_short else applied
         )
+        if self._state.doubtful_requests:
+            step_result = step_result.model_copy(update={"requests": self._state.doubtful_requests})
         # Temporal would have timed out a call that returned late. Its recorded result is still used if a retry or a
         # lookup could have recovered it. Otherwise the step fails with the timeout, although its effect is recorded.
         is_unrecoverable = has_timed_out and self._is_last_attempt and self.tool.lookup is None
@@ -578,8 +589,11 @@ class ForwardAttempt:
             else {}
         )
         is_tool = self._state.kind is TOOL_KIND
+        attempt.requests = self._state.requests = RequestLog(self.runtime.ignored_requests, call.key)
         async with keep_in_flight(attempt, self._state.extend_deadline):
             with (
+                closing(attempt.requests),
+                watch_requests(attempt.requests if is_tool else None),  # an adapter leaves out its reads
                 override_info(info),
                 record_reads(call.request, self._state.request_reads),
                 record_reads(call, self._state.call_reads) if is_tool else nullcontext(),

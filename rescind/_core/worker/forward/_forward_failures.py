@@ -3,7 +3,7 @@
 `record_failure` is the main path. It also handles an error that prevented the call, or that followed its return. Its
 stages must keep their order:
 
-1. `_classify` decides what the error proves.
+1. `_classify` decides what the error proves. The requests of the call can withdraw that (`wire/_request_log.py`).
 2. The threads that the call left running must end, because the attempt is in flight until then.
 3. `_add_failure` updates `state.failures`, which `_describe_failure` reads to decide about a retry.
 4. After a definite failure that may have had an effect, `_prevent_or_report_adoption` writes to the ledger or alerts.
@@ -16,7 +16,7 @@ the provider's delay has passed, because a request of this attempt may still arr
 | The error | Outcome | Waits for a late request |
 |---|---|---|
 | `TooLate` | `unmade` | no |
-| Proves that nothing happened | `nothing` if the step is retried, else `refused` | no |
+| Proves that nothing happened, and its requests agree | `nothing` if the step is retried, else `refused` | no |
 | Any other error before the call | `unknown` | only for a stated delay |
 | An `ApplicationError` with `non_retryable=True`, unless `is_inconclusive` | `unknown` | only for a stated delay |
 | Any other error | `unknown` | yes |
@@ -35,16 +35,24 @@ from pydantic import JsonValue
 from temporalio.exceptions import ApplicationError, RetryState, TimeoutType
 
 from rescind._core.adapters._decline_advice import OwnError, describe_for_advice
-from rescind._core.adapters._declines import classify_call_error, is_denial, is_inconclusive
+from rescind._core.adapters._declines import (
+    classify_call_error,
+    find_statuses,
+    is_denial,
+    is_inconclusive,
+    is_stated_decline,
+    is_unsent,
+)
 from rescind._core.adapters._lookup import contradict_baseline, parse_baseline
-from rescind._core.adapters._step_kind import TOOL_KIND
+from rescind._core.adapters._step_kind import TOOL_KIND, has_state
 from rescind._core.contract._errors import RescindError, error_if_serializable, get_cause_message
 from rescind._core.contract._models import Call, Repeat
 from rescind._core.ledger._errors import EffectFenced, LedgerError
 from rescind._core.ledger._requests import FinishRequest
 from rescind._core.protocol._evidence import Finding
 from rescind._core.protocol._states import RecordState
-from rescind._core.worker.coordination._step_notices import report_overruled_error
+from rescind._core.wire._request_log import Doubt
+from rescind._core.worker.coordination._step_notices import report_earlier_write, report_overruled_error
 from rescind._core.worker.forward._declined_calls import check_decline
 from rescind._core.worker.forward._forward_state import ForwardState
 from rescind._core.worker.lookup._call_failures import CallCircumstances, has_judged_errors
@@ -57,7 +65,7 @@ from rescind._core.worker.runtime._last_error import fetch_call_error
 from rescind._core.worker.runtime._response_bodies import to_cause_with_body
 from rescind._core.worker.runtime._runtime import is_late_return
 from rescind._core.worker.runtime._threads import wait_for_threads
-from rescind.evidence import REFUSED, Evidence, Unproven, classify_error
+from rescind.evidence import REFUSED, UNKNOWN, Evidence, Unproven, classify_error
 from rescind.evidence._classification import AttemptOutcome, StatedEvidence, run_classifier
 
 _MAX_RECORDED_ERRORS = 10
@@ -73,12 +81,16 @@ class _Classification:
         own_error: Set if the step's own code raised the error, and the error does not classify itself.
         undeclared_error: `own_error`, unless the declaration knows it or it leaves open what the provider did.
         is_classified: Whether the declaration's lists or its classifier know `own_error`.
+        withdrawn_by: The writes because of which the error does not prove what its declaration says.
+        earlier_write: The writes that precede an error which still counts as having had no effect.
     """
 
     evidence: Evidence
     own_error: OwnError | None
     undeclared_error: OwnError | None
     is_classified: bool
+    withdrawn_by: Doubt | None
+    earlier_write: Doubt | None
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -136,11 +148,16 @@ async def _record_and_raise(
     if state.was_called and is_late_return(error) and state.tool.lookup:
         state.failures = state.failures.model_copy(update={"has_returned_late": True})
         facts |= state.failures.to_facts()
+    if state.forbids_repeat and (resent := state.requests.find_resent_write()):
+        state.failures = state.failures.model_copy(update={"resent": resent})
+        facts |= state.failures.to_facts()
     failed = _describe_failure(state, error, evidence)
     if failed.is_definite and not evidence.nothing_happened:
         await _prevent_or_report_adoption(state, attempt, classified)
 
     reason = f"{_failures.get_tool_error_type(error)}: {_failures.truncated_message(error)}"
+    if doubt := classified.withdrawn_by:
+        reason += f" (this does not show what became of {', '.join(doubt.names)}. {doubt.remedy})"
     facts |= _describe_error_for_advice(state, error, classified)
     finished = await state.record_outcome(
         FinishRequest(
@@ -151,8 +168,14 @@ async def _record_and_raise(
         )
     )
 
+    written = classified.earlier_write
+    if written:
+        await report_earlier_write(state.runtime, state.params, written)
+        state.doubtful_requests = written.names
     if call and state.was_called and error is not attempt.interceptor_error:
-        await check_decline(state, call, attempt, error, evidence)
+        await check_decline(
+            state, call, attempt, error, evidence, follows_main_write=bool(written and written.is_main)
+        )
     if isinstance(error, CallCancelled):
         raise asyncio.CancelledError
     if isinstance(error, _failures.AsyncCompletionUnsupported):
@@ -180,6 +203,15 @@ def _classify(state: ForwardState, error: Exception, attempt: AttemptContext) ->
     if undeclared_error and undeclared_error.is_final and state.kind.rejects_non_retryable:
         evidence = REFUSED
 
+    withdrawn_by = earlier_write = None
+    if evidence.nothing_happened and not (is_stated_decline(error) or isinstance(error, _failures.TooLate)):
+        earlier_write = state.requests.find_earlier_write(find_statuses(error), is_unsent=is_unsent(error))
+        withdrawn_by = state.requests.find_lost_write() or _select_repeated_write(
+            state, evidence, earlier_write
+        )
+    if withdrawn_by:
+        evidence, earlier_write = UNKNOWN.after(evidence.retry_after), None
+
     if error is attempt.interceptor_error:  # the interceptor never passed the call on
         evidence = dataclasses.replace(evidence, nothing_happened=True)
     return _Classification(
@@ -187,7 +219,21 @@ def _classify(state: ForwardState, error: Exception, attempt: AttemptContext) ->
         own_error=own_error,
         undeclared_error=undeclared_error,
         is_classified=is_classified,
+        withdrawn_by=withdrawn_by,
+        earlier_write=earlier_write,
     )
+
+
+def _select_repeated_write(state: ForwardState, evidence: Evidence, earlier: Doubt | None) -> Doubt | None:
+    """Return the earlier writes if a retry must not take them for nothing, as after a 429 to the second request.
+
+    A final decline stands, because a provider may list the payment that it has declined. A write that is not the main
+    one may be a login, so it counts only if it would be repeated, and a lookup can settle that without an operator.
+    """
+    if not (earlier and evidence.try_again):
+        return None
+    can_settle = state.tool.lookup is not None and not has_state(state.tool)
+    return earlier if earlier.is_main or (state.forbids_repeat and can_settle) else None
 
 
 def _shows_how_call_ended(error: Exception, classified: _Classification, attempt: AttemptContext) -> bool:
@@ -201,7 +247,7 @@ def _describe_error_for_advice(
     state: ForwardState, error: Exception, classified: _Classification
 ) -> dict[str, JsonValue]:
     """Return the fact from which the alert about a step in doubt advises to declare this error, if it should."""
-    if classified.own_error is None:
+    if classified.own_error is None or classified.withdrawn_by:
         return {}
     advised = describe_for_advice(error, classified.own_error, is_classified=classified.is_classified)
     if advised is None or classified.evidence.nothing_happened:
@@ -386,4 +432,5 @@ def _build_call_error(state: ForwardState, failed: _FailedCall, recorded: Record
         # repeats an effect which the lookup has found, because it may have failed only for being a repeat.
         definite=failed.is_definite and not state.repeats_found_effect,
         retry_state=RetryState.TIMEOUT if failed.is_out_of_time else final_state,
+        requests=state.doubtful_requests,
     )

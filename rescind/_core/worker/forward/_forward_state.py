@@ -21,6 +21,7 @@ from rescind._core.ledger._requests import FinishRequest
 from rescind._core.ledger._results import Finished
 from rescind._core.own_undo._opposite_steps import EarlierUndo
 from rescind._core.protocol._payloads import ForwardInput
+from rescind._core.wire._request_log import NO_REQUESTS
 from rescind._core.worker.coordination._isolation import store_before_image
 from rescind._core.worker.coordination._step_notices import report_second_undo
 from rescind._core.worker.lookup._call_failures import CallFailures
@@ -45,6 +46,8 @@ class ForwardState:
         call_ends_at: The monotonic time of the call's own timeout. It is infinite until the call is made.
         request: The request as the ledger stores it, with its defaults.
         keys: The idempotency keys that the call was offered. Each notes whether it was read.
+        requests: What the call has sent.
+        doubtful_requests: The names of those requests whose effect Rescind does not track. The report lists them.
         request_reads: The fields of the request that the call has read.
         call_reads: The attributes of the `Call` that a `Tool` has read.
         needs_baseline: Whether the lookup does not search by key, and so must run before the first call.
@@ -77,6 +80,8 @@ class ForwardState:
         self.closes_at = _existing_activities.compute_close_time() if params.has_total_timeout else math.inf
         self.request = params.request
         self.keys = list[ProvidedKey]()
+        self.requests = NO_REQUESTS
+        self.doubtful_requests: tuple[str, ...] = ()
         self.request_reads = set[str]()
         self.call_reads = set[str]()
         lookup = self.kind.lookup

@@ -54,9 +54,11 @@ from rescind._core.contract._models import FrozenModel
 from rescind._core.contract._tool import AnyTool
 from rescind._core.protocol._evidence import Finding
 from rescind._core.protocol._payloads import StepRef
+from rescind._core.wire._request_log import Doubt
 from rescind._core.worker.coordination._step_notices import (
     report_late_return,
     report_overruled_error,
+    report_resent_request,
     report_unanswered_calls,
 )
 from rescind._core.worker.lookup._lookup import Sighting
@@ -113,6 +115,7 @@ class CallFailures(FrozenModel):
         answered_attempt: The latest attempt that got a 409 with `idempotent=False`. The retry after it skips the wait
             for a late request. Unlike the ledger's fact `answered`, this does not shorten the settling.
         baseline: What the lookup found before the first call, which then seemed to have had no effect.
+        resent: A write that a failed call's client has sent again. It matters only if the lookup finds an effect.
     """
 
     own_error: str | None = None
@@ -129,6 +132,7 @@ class CallFailures(FrozenModel):
     found_id: str | None = None
     answered_attempt: int | None = None
     baseline: Baseline | None = None
+    resent: Doubt | None = None
 
     @classmethod
     def read(cls, tool: AnyTool, stored: JsonValue, *, unknown_attempts: int) -> Self:
@@ -256,6 +260,8 @@ class CallFailures(FrozenModel):
 
     async def report_adoption(self, runtime: WorkerRuntime, step: StepRef, sighting: Sighting) -> None:
         """Alert if the step succeeds with what its lookup found, and its failures were not just one lost response."""
+        if self.resent:
+            await report_resent_request(runtime, step, self.resent)
         if sighting.is_complete or not self.is_adoption_doubtful:
             return
         if self.has_returned_late:

@@ -530,7 +530,11 @@ async def reject_undone_effect(
         return True
     message = (
         f"the provider returned the ID of an effect that saga {strip_namespace(saga)} has undone, so the step failed. "
-        "Send idempotency_key() with the call. If the effect can be created again, declare writes=GetOrCreate(...) "
-        "with a lookup by name"
+        "Send idempotency_key() with the call"
     )
-    raise Unproven(get_step_kind(tool).adapt_advice(tool, message))
+    kind = get_step_kind(tool)
+    if not (kind.lookup and not kind.lookup.is_keyed):
+        message += (
+            ". If the effect can be created again, declare writes=GetOrCreate(...) with a lookup by name"
+        )
+    raise Unproven(kind.adapt_advice(tool, message))

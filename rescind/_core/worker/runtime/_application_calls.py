@@ -27,6 +27,7 @@ from temporalio.worker import ActivityInboundInterceptor, ActivityOutboundInterc
 from rescind._core.adapters._activity_context import AttemptContext, override_info
 from rescind._core.adapters._functions import AnyFunction, get_function_name, is_async
 from rescind._core.contract._tool import AnyTool
+from rescind._core.wire._watching import watch_requests
 from rescind._core.worker.runtime._attempt import get_activity_state
 from rescind._core.worker.runtime._failures import TooLate, sanitize_error_messages
 from rescind._core.worker.runtime._threads import held_thread
@@ -109,7 +110,9 @@ class ApplicationCaller:
     executor: Executor
     ends_at: float
 
-    async def call(self, function: AnyFunction, args: Sequence[Any], *, is_forward: bool) -> Any:
+    async def call(
+        self, function: AnyFunction, args: Sequence[Any], *, is_forward: bool, is_undo: bool
+    ) -> Any:
         """Call a function, through the application's interceptors unless they already surround this activity."""
         state = get_activity_state()
         was_reached = False
@@ -119,7 +122,8 @@ class ApplicationCaller:
             was_reached = True
             cancellation = self.attempt.cancellation
             target = cancellation.wrap(call.fn) if cancellation and is_forward else call.fn
-            with sanitize_error_messages():  # an interceptor may log the error
+            requests = self.attempt.requests if is_forward or is_undo else None
+            with sanitize_error_messages(), watch_requests(requests):  # an interceptor may log the error
                 if is_async(call.fn):
                     value = await target(*call.args)
                 else:

@@ -102,6 +102,7 @@ class WorkerRuntime:
     Attributes:
         proof_verifier: Set by the plugin if there is an operator policy.
         moved_systems: The option of `RescindPlugin`, which sets it.
+        ignored_requests: The same.
         ledger_options: Further arguments of `WorkerLedger`. The plugin sets them before `open_for_worker`.
         broken_lookups: The tools whose lookup has outlasted a wait. `_outages.py` adds a tool, and `_lookup.py` removes
             it when its lookup works again.
@@ -127,6 +128,7 @@ class WorkerRuntime:
         self.undo_page_size = page
         self.proof_verifier: ProofVerifier | None = None
         self.moved_systems: dict[str, str] = {}
+        self.ignored_requests: tuple[str, ...] = ()
         self.broken_lookups: set[str] = set()
         self.ledger_options: dict[str, Any] = {}
         self.background_tasks: set[asyncio.Task[None]] = set()

@@ -25,6 +25,7 @@ from typing import Any, cast
 from rescind._core._timings import TIMINGS
 from rescind._core.adapters._activity_context import AttemptContext, get_current_attempt
 from rescind._core.ledger._errors import LedgerError
+from rescind._core.wire._watching import keep_watching
 
 _Extend = Callable[[float], Awaitable[object]]
 
@@ -133,6 +134,7 @@ class _ThreadTracker:
             return self._run_in_executor(executor, function, *args)
         threads = attempt.threads
         stopped = Future[None]()
+        function = keep_watching(function)
 
         def run() -> Any:
             # This is atomic with `stopped.cancel()` below, so a function that counts as stopped never starts.

@@ -60,6 +60,7 @@ from rescind._core.protocol._undo_rules import (
 )
 from rescind._core.worker.coordination._step_notices import (
     report_overruled_lookup,
+    report_resent_request,
     report_skipped_baseline,
     report_unguarded_repeat,
     report_unrepeated_undo,
@@ -511,6 +512,9 @@ class Compensation:
         facts = self._collect_facts(sighting)  # only the call shows whether the compensation reads its key
         identity = self._own_identity if receipt is self._receipt else self._identify(receipt.result)
         returned = self._describe_return(facts, restoration, identity)
+        if (resent := self._calls.resent) and not facts.is_repeat_harmless:
+            await report_resent_request(self._calls.runtime, self._calls.params, resent, is_undo=True)
+            returned = returned.model_copy(update={"resent": resent.names})
         self._stored = self._stored.model_copy(update={"undo": returned})
         # Otherwise the attempt's outcome is recorded next, so this write can be saved.
         if self._needs_verification() or facts.ledger.may_have_duplicate:

@@ -6,7 +6,7 @@
 import functools
 import math
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -21,6 +21,7 @@ from rescind._core.contract._models import Call, Receipt, Restoration, UndoReaso
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._errors import LedgerUnavailable
 from rescind._core.protocol._payloads import UndoInput
+from rescind._core.wire._request_log import Doubt, RequestLog
 from rescind._core.worker.lookup import _lookup
 from rescind._core.worker.lookup._late_requests import get_repeat_delay
 from rescind._core.worker.lookup._lookup import Sighting
@@ -50,6 +51,7 @@ class UndoCalls:
         max_repeat_delay: See `AttemptFacts`.
         explicit_value: The compensation's encoded return value, if the workflow called it.
         has_compensated: The compensation has returned in this attempt.
+        resent: The writes that the client of that compensation has sent twice.
         has_found_nothing: The lookup found nothing just before a rollback's call of the compensation.
         facts: The step's stored facts with those that this attempt has added, or None until it is admitted. A failure
             copies some of them to the history.
@@ -67,6 +69,7 @@ class UndoCalls:
         self.max_repeat_delay = math.inf
         self.explicit_value: JsonValue = None
         self.has_compensated = False
+        self.resent: Doubt | None = None
         self.has_found_nothing = False
         self.facts: dict[str, JsonValue] | None = None
         kind = get_step_kind(tool)
@@ -144,13 +147,19 @@ class UndoCalls:
         extend = functools.partial(
             self.runtime.ledger.extend_undo, self.runtime.effect_address(self.params), attempt
         )
+        # Only an adapter notes its requests, because the compensation of a `Tool` must be safe to repeat.
+        context.requests = requests = RequestLog(self.runtime.ignored_requests, receipt.call.undo_key)
         try:
             async with keep_in_flight(context, extend):
-                restoration = await self.runtime.run_tool_function(compensate, receipt, context, limit=limit)
+                with closing(requests):
+                    restoration = await self.runtime.run_tool_function(
+                        compensate, receipt, context, limit=limit
+                    )
         except Exception:
             await wait_for_threads(context, extend)
             raise
         self.has_compensated = True
+        self.resent = requests.find_resent_write()
         if not isinstance(restoration, Restoration):
             actual = type(restoration).__name__
             raise TypeError(f"{self.tool.name}: the compensation returned {actual}; expected Restoration")

@@ -150,7 +150,8 @@ def build_escalation(
             return PossibleDuplicate()
         return StillFound(
             f"{describe_unconfirmed_undo(sighting)} after {verify_within:g} s. The lookup is repeated. "
-            f"{_RESOLVE_ADVICE}; if the provider only needs longer, raise verify_within"
+            f"{_RESOLVE_ADVICE}. If nothing is left, do not undo it again: the lookup must return None for an undone "
+            "effect. If the provider only needs longer, raise verify_within"
         )
     if conflict:
         return Conflict(format_conflict(conflict, tool))

@@ -6,6 +6,7 @@ All other faults are raised around a step's function, which therefore sees only 
 |---|---|
 | `_requests` | Describes a request and its failure, whatever the client |
 | `_clients` | Reads each client's requests, and builds its responses and errors |
+| `_redis` | Loses the reply to a Redis command that a repeat doubles |
 | `_transports` | Wraps the clients' transports while a check runs, and passes a step's requests to its hook |
 | `_injector` | Counts one run's requests, and fails the planned one |
 | `_plan` | Chooses the runs, and makes them |

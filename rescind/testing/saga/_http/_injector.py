@@ -94,6 +94,7 @@ class HttpInjector:
         fault: The planned failure, if any.
         record: What became of it.
         writes: For each step and compensation, how many writes its first call to return has sent.
+        commands: Which of those writes are Redis commands, each as its step and number.
         senders: The steps and compensations that have sent any request.
         lookup_senders: The steps whose lookups have.
     """
@@ -102,6 +103,7 @@ class HttpInjector:
         self.fault = fault
         self.record = HttpFaultRecord()
         self.writes = dict[str, int]()
+        self.commands = set[tuple[str, int]]()
         self.senders = set[str]()
         self.lookup_senders = set[str]()
         self._lock = threading.Lock()
@@ -146,6 +148,8 @@ class HttpInjector:
         with self._lock:  # a call may send from several threads
             (self.lookup_senders if call.is_lookup else self.senders).add(call.step)
             call.writes += request.is_write
+            if not (request.is_http or call.is_lookup):
+                self.commands.add((call.step, call.writes))
             if not (can_fail and self.fault and self.fault.step == call.step):
                 return None
             if call.is_lookup:

@@ -122,7 +122,9 @@ def _find_sources(runs: Sequence[RunResult]) -> dict[str, tuple[RunResult, Activ
 
 def _iter_write_faults(name: str, runs: Sequence[RunResult]) -> Iterator[HttpFault]:
     for write in _choose_writes(name, runs):
-        if name.startswith(UNDO_PREFIX):
+        if any((name, write) in run.injector.http.commands for run in runs):
+            failures = [Failure.DISCONNECTED]
+        elif name.startswith(UNDO_PREFIX):
             failures = [Failure.UNAVAILABLE, Failure.CANNOT_CONNECT]
         else:
             failures = [*LOST_RESPONSES, *[Failure.FORBIDDEN] * (write > 1)]

@@ -1,6 +1,5 @@
 """An HTTP request and the ways in which it can fail, independent of any client."""
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum
@@ -8,23 +7,7 @@ from http import HTTPStatus
 from typing import Any, NamedTuple, Self
 from urllib.parse import urlsplit
 
-_READ_METHODS = frozenset({"GET", "HEAD", "OPTIONS", "CONNECT"})
-
-_AWS_READ_PREFIXES = ("BatchGet", "Describe", "Get", "List", "Query", "Scan")
-"""AWS sends these reads by POST. If they counted, a call's few failed writes would often miss the real one."""
-
-_AWS_ACTION = re.compile(r"Action=(\w+)")
-
-_KEY_NAME = re.compile(r"(?i)idempotenc[ey][-_]?(key|token)|(paypal|repeatability)[-_]?request[-_]?id")
-"""The names that mean an idempotency key at every provider."""
-
-_AWS_KEY_NAME = re.compile(
-    _KEY_NAME.pattern + r"|(client|request|creation)[-_]?token|(client|creator)RequestId|CallerReference"
-    r"|DeduplicationId"
-)
-"""Those, and AWS's names for a key. Elsewhere, such a name can be a credential or only correlate logs."""
-
-_AWS_SIGNATURE_HEADER = "x-amz-date"
+from rescind._core.wire._meanings import read_meaning
 
 
 class Failure(Enum):
@@ -71,6 +54,8 @@ class Request:
         operation: The name of the AWS operation, if the path does not show it.
         identity: The query, and either the idempotency key's header or the body. A streamed body counts as empty.
         has_key: Whether the request names an idempotency key.
+        is_write: Whether it may have an effect.
+        is_http: False for a Redis command, which stands in `method` and can only lose its connection.
     """
 
     method: str
@@ -79,6 +64,8 @@ class Request:
     operation: str
     identity: tuple[str, str]
     has_key: bool
+    is_write: bool
+    is_http: bool = True
 
     @classmethod
     def read(cls, method: str, url: object, headers: Mapping[Any, Any], body: object) -> Self:
@@ -86,34 +73,21 @@ class Request:
         parts = urlsplit(str(url))
         text = _to_text(body)
         fields = {_to_text(name).lower(): _to_text(value) for name, value in headers.items()}
-        key_name = _AWS_KEY_NAME if _AWS_SIGNATURE_HEADER in fields else _KEY_NAME
-        key = next((value for name, value in fields.items() if key_name.search(name)), "")
+        meaning = read_meaning(method.upper(), parts.query, fields, text)
         return cls(
             method=method.upper(),
             host=parts.netloc,
             path=parts.path or "/",
-            operation=_find_aws_operation(fields, text),
-            identity=(parts.query, key or text),
-            has_key=bool(key or key_name.search(parts.query) or key_name.search(text)),
+            operation=meaning.operation,
+            identity=(parts.query, meaning.key_header or text),
+            has_key=meaning.has_key,
+            is_write=meaning.is_write,
         )
-
-    @property
-    def is_write(self) -> bool:
-        """Whether the request may have an effect. Outside AWS, a read by POST, as in GraphQL, counts as a write."""
-        return self.method not in _READ_METHODS and not self.operation.startswith(_AWS_READ_PREFIXES)
 
     @property
     def endpoint(self) -> str:
         """The method, the path and the operation."""
         return f"{self.method} {self.path} {self.operation}".rstrip()
-
-
-def _find_aws_operation(headers: Mapping[str, str], body: str) -> str:
-    """Read the operation from a signed request of AWS's JSON or query protocol, which send everything to one path."""
-    if _AWS_SIGNATURE_HEADER not in headers:
-        return ""
-    action = _AWS_ACTION.match(body)
-    return action[1] if action else headers.get("x-amz-target", "").rpartition(".")[2]
 
 
 def _to_text(value: object) -> str:

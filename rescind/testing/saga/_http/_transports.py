@@ -20,6 +20,7 @@ from typing import Any, Protocol, TypeAlias
 from weakref import WeakKeyDictionary
 
 from rescind.testing.saga._http._clients import CLIENTS, HttpClient, Urllib3
+from rescind.testing.saga._http._redis import REDIS_WRAPPERS
 from rescind.testing.saga._http._requests import Failure, Injection, Request
 from rescind.testing.saga._names import INJECTED_PREFIX
 
@@ -116,6 +117,13 @@ class Transports:
                         self._wrap_client(client)
                     except Exception as error:  # noqa: BLE001  (another version of the client may lack any name)
                         self.note_problem(client, error)
+            for module, wrappers in REDIS_WRAPPERS.items():
+                owner = (
+                    getattr(sys.modules[module], "AbstractConnection", None) if _is_imported(module) else None
+                )
+                if owner and wrappers.keys() <= vars(owner).keys():
+                    for name, wrap in wrappers.items():
+                        self._wrap(owner, name, functools.partial(wrap, _choose_injection))
 
     def note_problem(self, client: HttpClient, error: Exception) -> None:
         """Stop injecting faults into a client that does not work as expected."""
@@ -152,6 +160,11 @@ class Transports:
 
 
 TRANSPORTS = Transports()
+
+
+def _choose_injection(request: Request) -> Injection | None:
+    scope = _scope.get()
+    return scope.hook.choose_injection(request) if scope else None
 
 
 def _is_imported(name: str) -> bool:

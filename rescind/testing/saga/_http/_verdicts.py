@@ -25,6 +25,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 
 from rescind._core.contract._models import Repeat
+from rescind._core.contract._tool import AnyTool
 from rescind.testing import _advice
 from rescind.testing.saga._http._injector import HttpFault
 from rescind.testing.saga._http._plan import HttpRun
@@ -59,7 +60,7 @@ class HttpFindings:
 def judge_http_runs(runs: _HttpRuns, evaluator: FaultRunEvaluator) -> HttpFindings:
     """Judge each planned run. One that was not made, or not finished, has no result."""
     findings = HttpFindings()
-    suspects = list[str]()
+    suspects = dict[str, AnyTool]()
     exposing_faults = set[HttpFault]()
     for planned, result in runs:
         if result is None or result.injector.http.record.request is None or planned.fault in exposing_faults:
@@ -80,11 +81,14 @@ def judge_http_runs(runs: _HttpRuns, evaluator: FaultRunEvaluator) -> HttpFindin
         else:
             findings.left_out += 1
         if _has_undo_failed_on_recovered_result(planned.fault, result):
-            suspects.append(planned.fault.step)
+            suspects[planned.fault.step] = result.injector.tools[planned.fault.step]
     # In a step that has failed, a duplicate may have kept the undo from succeeding.
     failed = {point.step for point in findings.wrong}
-    advice = _advice.explain_wrong_recovered_result()
-    findings.warnings = [f"{step}: {advice}" for step in suspects if step not in failed]
+    findings.warnings = [
+        f"{step}: {_advice.explain_wrong_recovered_result(tool)}"
+        for step, tool in suspects.items()
+        if step not in failed
+    ]
     return findings
 
 
@@ -179,6 +183,8 @@ def _advise(fault: HttpFault, result: RunResult, evaluator: FaultRunEvaluator) -
     record = result.injector.http.record
     if fault.write is None:
         return _advice.explain_swallowed_lookup_error()
+    if fault.is_in_undo and record.was_resent and fault.failure in LOST_RESPONSES:
+        return _advice.explain_client_retry()
     if fault.is_in_undo:
         return (
             _advice.explain_ignored_undo_error() if record.was_ignored else _advice.explain_interrupted_undo()
@@ -195,7 +201,7 @@ def _advise(fault: HttpFault, result: RunResult, evaluator: FaultRunEvaluator) -
     if not record.was_looked_up and (is_absent or not allows_repeat):
         return _advice.explain_false_decline(tool)
     if result.undone_after_commit and not is_absent:
-        return _advice.explain_wrong_recovered_result()
+        return _advice.explain_wrong_recovered_result(tool)
     if evaluator.baseline.injector.http.writes.get(fault.step, 0) > 1:
         return _advice.explain_several_writes()
     if result.injector.calls.lacks_key(fault.step):

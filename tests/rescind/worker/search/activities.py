@@ -1,10 +1,12 @@
 """The application's activities, which pass each call on to the world, and their declarations."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import ContextVar
 from datetime import timedelta
 from typing import Any
 
+import httpcore
 import httpx
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
@@ -60,6 +62,8 @@ class Charge(Result):
 def _send(method: str, *arguments: str | None, decline: type[Exception] = Declined) -> Answer:
     """Return the provider's answer, or raise what the activity would."""
     answer = ask_world.get()(method, *arguments)
+    for name, kind in answer.requests:
+        _replay_request(name, kind, key=arguments[-1])
     match answer.kind:
         case "timeout":
             raise httpx.ReadTimeout("timed out", request=_REQUEST)
@@ -74,6 +78,17 @@ def _send(method: str, *arguments: str | None, decline: type[Exception] = Declin
         case status if status.isdigit():
             httpx.Response(int(status), request=_REQUEST).raise_for_status()
     return answer
+
+
+def _replay_request(name: str, kind: str, *, key: str | None) -> None:
+    """Send a request through httpx's own connection class, on a stream that has the provider's answer or none."""
+    status = {"declined": "400", "final": "400", "error": "429"}.get(kind, kind)
+    stream = httpcore.MockStream(
+        [f"HTTP/1.1 {status} \r\nContent-Length: 0\r\n\r\n".encode()] * status.isdigit()
+    )
+    connection = httpcore.HTTP11Connection(httpcore.Origin(b"http", b"provider.invalid", 80), stream)
+    with suppress(httpcore.RemoteProtocolError):
+        connection.request("POST", f"http://provider.invalid/{name}", content=(key or "").encode())
 
 
 def declare(declaration: Declaration) -> Tool[Any, Any]:

@@ -23,6 +23,7 @@ class Declaration(NamedTuple):
               does not say that its compensation undoes only the remainder.
             - `409`, `exists`, `listed-exists`: The provider refuses a repeat with a retryable 409, with a final error,
               or with one that `rejected` lists.
+            - `resends`: The client sends a request again after a lost response, as boto3 does.
             - `strict`: It declines the refund of a payment that is already refunded.
             - `stores-errors`: It replays a 500 or a decline for as long as it remembers the key.
             - `expires`: The effect is a reservation that can expire, after which its release is declined.
@@ -107,6 +108,8 @@ _COMBINATIONS = (
     ("keys", "key", "keyed keyless", "days"),
     ("keys", "key", "keyed keyless remainder", "forgets"),
     ("keys nokeys", "key", "keyless", "manual"),
+    ("nokeys", "key none", "keyless", "resends"),
+    ("keys", "key", "keyed", "resends"),
 )
 """Each row stands for every combination of its words. A trait is searched only where it matters."""
 

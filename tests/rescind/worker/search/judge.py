@@ -17,6 +17,13 @@ _NOTICE_SUBJECTS = {
 }
 """What each notice asks an operator to check. It excuses nothing else."""
 
+_REQUEST_NOTICES = {
+    "resent-request": ("charged twice", "effect remains"),
+    "resent-undo": ("refunded twice",),
+    "undeclared-call": ("charged twice", "effect remains", "refunded twice"),
+}
+"""The same for the notices about requests, each of which names a write that may have left an effect of its own."""
+
 _ADOPTION_ALERTS = {"overruled-error", "unanswered-calls"}
 _LOST_RESPONSES = ("timeout", "disconnected", "killed", "502", "504")
 _FINAL_ANSWERS = ("400", "410", "declined", "final")
@@ -27,6 +34,7 @@ _NOT_UNDONE = ("effect remains", "refund missing")
 def is_silently_wrong(ending: Ending) -> bool:
     """Return whether the books are wrong, and no alert had a person look for that mistake."""
     was_told = ending.was_resolved or ending.books in map(_NOTICE_SUBJECTS.get, ending.alerts)
+    was_told |= any(ending.books in _REQUEST_NOTICES.get(alert, ()) for alert in ending.alerts)
     return ending.books not in ("right", "unfinished") and not was_told
 
 
@@ -81,7 +89,11 @@ def _compare_with_twin(life: Life) -> Iterator[str]:
             return
         elif ending.result not in (twin.result, twin.result.replace("incomplete", "undone")):
             yield f"the workflow's result was {twin.result} on 0.9.0: {ending.result}"
-        elif life.is_recorded and not twin.alerts and (alerts := {*ending.alerts} - _ADOPTION_ALERTS):
+        elif (
+            life.is_recorded
+            and not twin.alerts
+            and (alerts := {*ending.alerts} - {*_ADOPTION_ALERTS, *_REQUEST_NOTICES})
+        ):
             yield f"the life was quiet on 0.9.0: {min(alerts)}"
 
 

@@ -53,7 +53,7 @@ class PlainSaga:
             if answer.kind in ("ok", "400", "declined", "final", "endless") or attempt == limit:
                 break
             self._now += compute_backoff(attempt)
-        return answer
+        return answer.kind, answer.payment
 
     def _compensate(self, payment: str | None) -> None:
         """Four rounds outlast every outage that ends at all."""

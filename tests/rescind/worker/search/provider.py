@@ -22,10 +22,12 @@ class Answer(NamedTuple):
             retryable `error`, a non-retryable `final` one, or `declined`, which is listed in `rejected`. The worker may
             also be `killed`, and `endless` ends a life whose call would be retried for ever.
         payment: The ID of the payment that was made or found, or the plan that was read.
+        requests: The name and the answer of each request, if they go through an HTTP client that a worker can watch.
     """
 
     kind: str
     payment: str | None = None
+    requests: tuple[tuple[str, str], ...] = ()
 
 
 class Fault(NamedTuple):
@@ -116,6 +118,7 @@ class Provider:
         self.recovers_by_itself = self.has_outside_plan = False
         self._now = self._lookup_failed_at = 0.0
         self._counts = Counter[str]()
+        self._requests: list[tuple[str, str]] = []
         self._refund_keys: set[str] = set()
         self._stored_errors: dict[tuple[str, str | None], str] = {}
         self._late_writes: list[tuple[float, Callable[[], object]]] = []
@@ -133,8 +136,8 @@ class Provider:
             if self._shape.writes != "one":
                 self._request("complete", key, lambda: setattr(payment, "is_complete", True))
         except _RequestFailed as failure:
-            return Answer(failure.kind)
-        return Answer("ok", payment.id)
+            return self._answer(failure.kind)
+        return self._answer("ok", payment.id)
 
     def undo(self, payment: str | None, key: str | None) -> Answer:
         """Run the compensation. That of a setter receives a plan instead of a payment."""
@@ -146,13 +149,19 @@ class Provider:
         try:
             if self._declaration.provider == "setter":
                 self._request("refund", key, lambda: self._set_plan(payment))
-                return Answer("ok")
+                return self._answer("ok")
             if self._shape.undo_writes == "two":
                 self._request("cancel", key, lambda: self._cancel(targets))
             self._request("refund", key, lambda: self._refund(targets, key))
         except _RequestFailed as failure:
-            return Answer(failure.kind)
-        return Answer("ok")
+            return self._answer(failure.kind)
+        return self._answer("ok")
+
+    def _answer(self, kind: str, payment: str | None = None) -> Answer:
+        """A single request shows nothing that its error does not, so only several are passed on."""
+        requests, self._requests = tuple(self._requests), []
+        is_http = self._shape.errors == "http" or "resends" in self._declaration.traits
+        return Answer(kind, payment, requests if is_http and len(requests) > 1 else ())
 
     def find(self, key: str | None) -> Answer:
         """Run the lookup."""
@@ -217,6 +226,29 @@ class Provider:
         self._lookup_failed_at = self._now
 
     def _request(self, name: str, key: str | None, write: Callable[[], Payment | None]) -> Payment | None:
+        """Make a request as the client does, which may resend it once after a lost response."""
+        try:
+            return self._send(name, key, write)
+        except _RequestFailed as failure:
+            if "resends" not in self._declaration.traits or failure.kind not in (
+                "timeout",
+                "disconnected",
+                "502",
+                "504",
+            ):
+                raise
+        return self._send(name, key, write)
+
+    def _send(self, name: str, key: str | None, write: Callable[[], Payment | None]) -> Payment | None:
+        try:
+            result = self._serve(name, key, write)
+        except _RequestFailed as failure:
+            self._requests.append((name, failure.kind))
+            raise
+        self._requests.append((name, "200"))
+        return result
+
+    def _serve(self, name: str, key: str | None, write: Callable[[], Payment | None]) -> Payment | None:
         if stored := self._stored_errors.get((name, key)):
             raise _RequestFailed(stored)
         fault = self.faults.get(name) or self._choose_fault(name, write)

@@ -22,6 +22,7 @@ _SAMPLE = (
     "nokeys/key/remainder/tool",
     "named/args/remainder",
     "nokeys/none/keyless/bare",
+    "nokeys/key/keyless/resends",
 )
 _SETTER = "setter/state/remainder/bare"
 

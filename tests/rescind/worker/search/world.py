@@ -4,7 +4,7 @@ import math
 from typing import Any, NamedTuple
 
 from tests.rescind.worker.search.declarations import Declaration, Shape
-from tests.rescind.worker.search.provider import FAULTS, Payment, Provider
+from tests.rescind.worker.search.provider import FAULTS, Answer, Payment, Provider
 from tests.rescind.worker.search.script import Script
 
 _MAX_ALERTS = 12
@@ -36,7 +36,7 @@ class World:
         if question.method not in ("call", "undo", "find", "read_plan"):
             return getattr(self, question.method)(*question.arguments)
         answer = getattr(self.provider, question.method)(*question.arguments)
-        is_missing = question.method == "find" and answer == ("ok", None)
+        is_missing = question.method == "find" and answer == Answer("ok")
         self.events.append(f"{question.method}:{'nothing' if is_missing else answer.kind}")
         return answer
 

@@ -1,0 +1,1 @@
+"""What the worker sees of a step's requests, and what follows from that."""
