@@ -1,5 +1,6 @@
 """Chat and email notifications for operators and approvers: failure notices, alerts and requests for approval."""
 
+import os
 from email.message import EmailMessage
 
 from aiosmtplib import SMTPException
@@ -104,11 +105,13 @@ ALERTS: tuple[AlertChannel, ...] = (OperationsChat(), OperationsMail())
 """All available alert channels."""
 
 
-def alerts() -> list[AlertChannel]:
+def alerts() -> list[AlertChannel | str]:
     """Return the alert channels that are configured on this worker, for passing to the plugin."""
     chat, mail = ALERTS
     config = settings()
-    return [*([chat] if config.operations_webhook else []), *([mail] if config.operations_address else [])]
+    urls = os.environ.get("RESCIND_ALERT_URLS", "").strip()
+    own = [*([chat] if config.operations_webhook else []), *([mail] if config.operations_address else [])]
+    return [*own, *([urls] if urls else [])]
 
 
 def approval_alerts() -> list[AlertChannel]:

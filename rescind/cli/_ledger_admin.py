@@ -183,7 +183,12 @@ def _print_verification(result: Verified, remedy: str, *, as_json: bool) -> None
 
 
 _AGE_HELP = "Only sagas whose last change is older than this: an age (90d, 12h) or a date (2026-01-31, UTC)."
-_PrefixOption = Annotated[str, typer.Option(description="Only sagas whose full ID has this prefix.")]
+_PrefixOption = Annotated[
+    str,
+    typer.Option(
+        description="Only sagas whose full ID starts with these whole words: order-1 omits order-12."
+    ),
+]
 
 
 @ledger_app.command(name="export")

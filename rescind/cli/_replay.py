@@ -20,7 +20,12 @@ from rescind._core.contract._errors import get_cause_message
 from rescind._core.ledger._report import workflow_id_from_ledger_id
 from rescind._core.ledger._search import SagaSearch
 from rescind._core.temporal_reads._namespace import fetch_namespace_id
-from rescind._core.temporal_reads._workflow_status import describe_workflow_or_none
+from rescind._core.temporal_reads._workflow_status import (
+    OPEN_RUNS_QUERY,
+    describe_workflow_or_none,
+    get_pinned_version,
+)
+from rescind._core.worker.runtime._versions import get_configured_version
 from rescind._operator._cases import format_count, get_namespace_id, list_cases
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import open_ledger
@@ -114,6 +119,7 @@ class _QueueResult:
     namespace: str
     task_queue: str
     replayed: int = 0
+    pinned: int = 0
     broken: list[_BrokenWorkflow] = field(default_factory=list[_BrokenWorkflow])
 
 
@@ -161,6 +167,7 @@ class _Replay:
         result = _QueueResult(client.namespace, captured.worker.task_queue)
         place = f"the task queue {result.task_queue!r} in the namespace {result.namespace!r}"
         runs = await self._list_runs(client, result.task_queue)
+        version = get_configured_version(captured.worker.config(active_config=True))
         if not runs and "workflow" in await find_unpolled_task_types(client, result.task_queue, self._dsn):
             self._notes.print(Text(f"Warning: no worker polls {place}. Check that this is your deployment."))
 
@@ -168,7 +175,12 @@ class _Replay:
         is_hidden = self._as_json or not self._output.is_terminal
         with Progress(*columns, console=self._output, transient=True, disable=is_hidden) as progress:
             bar = progress.add_task("Replaying", total=len(runs))
-            histories = _fetch_histories(client, runs)
+
+            def skip() -> None:
+                result.pinned += 1
+                progress.advance(bar)
+
+            histories = _fetch_histories(client, runs, version, on_skip=skip)
             async with captured.create_replayer().workflow_replay_iterator(histories) as replays:
                 async for replay in replays:
                     result.replayed += 1
@@ -179,6 +191,8 @@ class _Replay:
                         self._notes.print(Text(f"Replayed {result.replayed:,} of {len(runs):,}."))
         replayed = format_count(result.replayed, "workflow")
         self._output.print(Text(f"Replayed {replayed} of {place}. Broken: {len(result.broken):,}."))
+        if result.pinned:
+            self._output.print(Text(f"Skipped, because they are pinned to another build: {result.pinned:,}."))
         return result
 
     def _note_broken(self, result: _QueueResult, history: WorkflowHistory, failure: Exception) -> None:
@@ -188,7 +202,7 @@ class _Replay:
         self._output.print(Text(f"{broken.workflow_id} does not replay: {broken.error}"))
 
     async def _list_runs(self, client: Client, task_queue: str) -> dict[str, str]:
-        """Return the run ID of each running workflow, and of each stopped one that is past its pivot."""
+        """Return the run ID of each running or paused workflow, and of each stopped one that is past its pivot."""
         namespace_id = await fetch_namespace_id(client)
         async with open_ledger(self._dsn) as ledger:
             ids = {
@@ -200,14 +214,22 @@ class _Replay:
             run = await describe_workflow_or_none(client, workflow_id)
             if run and run.task_queue == task_queue:
                 runs[workflow_id] = run.run_id
-        query = f"TaskQueue = {json.dumps(task_queue, ensure_ascii=False)} AND ExecutionStatus = 'Running'"
+        query = f"TaskQueue = {json.dumps(task_queue, ensure_ascii=False)} AND {OPEN_RUNS_QUERY}"
         return runs | {run.id: run.run_id async for run in client.list_workflows(query)}
 
 
-async def _fetch_histories(client: Client, runs: dict[str, str]) -> AsyncIterator[WorkflowHistory]:
+async def _fetch_histories(
+    client: Client, runs: dict[str, str], version: str | None, *, on_skip: Callable[[], None]
+) -> AsyncIterator[WorkflowHistory]:
+    """Yield the histories of the runs that a worker of this version can get. One without a version replays all."""
     for workflow_id, run_id in runs.items():
+        handle = client.get_workflow_handle(workflow_id, run_id=run_id)
         try:
-            yield await client.get_workflow_handle(workflow_id, run_id=run_id).fetch_history()
+            pinned = version and get_pinned_version((await handle.describe()).raw_info.versioning_info)
+            if pinned and pinned != version:
+                on_skip()
+            else:
+                yield await handle.fetch_history()
         except RPCError as error:
             if error.status is not RPCStatusCode.NOT_FOUND:  # a deleted workflow cannot break
                 raise

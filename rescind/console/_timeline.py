@@ -21,6 +21,7 @@ _EVENT_LABELS = {
     "claim": "undo requested",
     "pivot": "pivot: the next call decides the saga's direction",
     "resume": "resumed",
+    "limit_undo": "undo window recorded",
     "seal": "all steps finished",
     "promote": "committed",
     "lock": "locks acquired",

@@ -10,6 +10,7 @@ from typing import TypeAlias
 from temporalio.exceptions import ApplicationError
 
 from rescind.evidence._exception_utils import error_message, is_stand_in, iter_leaf_errors, iter_wrapped
+from rescind.evidence._unmasked_errors import unmask
 
 _LOG = logging.getLogger(__name__)
 
@@ -161,7 +162,8 @@ def classify_error(error: BaseException, proves: Proves | None) -> Evidence:
 def run_classifier(error: BaseException, proves: Proves) -> Evidence | None:
     """Call the tool's classifier, logging its exceptions so that the attempt can still report an outcome."""
     try:
-        return next(filter(None, map(proves, iter_wrapped(error))), None)
+        with unmask(error):
+            return next(filter(None, map(proves, iter_wrapped(error))), None)
     except Exception:  # noqa: BLE001  (user code may raise anything)
         _LOG.exception(
             "the tool's classifier function raised an exception; treating the outcome of this error as unknown: %s",

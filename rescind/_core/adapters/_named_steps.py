@@ -7,7 +7,7 @@ import nexusrpc
 
 from rescind._core.adapters._remote import REMOTE_DECLARATIONS
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
-from rescind._core.contract._tool import AnyTool, Tool
+from rescind._core.contract._tool import AnyTool, Risk, Tool
 from rescind._core.contract._tool_names import list_stored_names
 from rescind._temporal_compat import get_activity_name
 
@@ -61,6 +61,11 @@ def is_retired_call(name: str) -> bool:
     """Return whether a call, which is named as for `is_call_to`, has declarations that are all retired."""
     tools = _find_called_tools(name)
     return bool(tools) and all(map(is_retired, tools))
+
+
+def is_critical_call(name: str | None) -> bool:
+    """Return whether an activity or a Nexus operation, such as a compensation, is declared as a critical step."""
+    return any(each.name == name and each.tool.risk is Risk.CRITICAL for each in _list_declarations())
 
 
 def _find_called_tools(name: str) -> list[AnyTool]:

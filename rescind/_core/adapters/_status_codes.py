@@ -73,6 +73,11 @@ class _GrpcStatus(NamedTuple):
     details: str
 
 
+def read_grpc_code(error: BaseException) -> str:
+    """Return an error's own gRPC status in lower case and without underscores, or an empty string."""
+    return _read_grpc_status(error).code
+
+
 def is_grpc_deadline(error: BaseException) -> bool:
     """Return whether an error has gRPC's status `DEADLINE_EXCEEDED`."""
     return _read_grpc_status(error).code == "deadlineexceeded"

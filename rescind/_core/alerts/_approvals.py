@@ -1,7 +1,7 @@
 """Tells approvers about a request. A workflow of its own sends the message, so a channel cannot delay the approval.
 
 Requests never go to the operators' channels, because a chat whose users approve would page for each order. If the
-application has not said how approvers are told, operators get one alert about that for each tool.
+application has not said how approvers are told, operators get a shared notice about that for each tool.
 """
 
 import logging
@@ -33,7 +33,7 @@ from rescind._core.protocol._keys import get_application_queue, parse_saga_id, p
 from rescind._core.protocol._payloads import Notice, NoticeText
 from rescind._core.protocol._system_workflows import OPERATIONS_QUEUE, make_system_workflow_id
 from rescind._core.sweeper._delivery import SendSweepAlert
-from rescind._core.worker.coordination._start_recovery import send_notice
+from rescind._core.worker.coordination._shared_notices import send_shared_notice
 from rescind._core.worker.internal._approvals import find_pending_request
 from rescind._core.worker.runtime._attempt import get_client
 from rescind._core.worker.runtime._runtime import WorkerRuntime
@@ -57,7 +57,7 @@ async def announce_approval_request(
     queue = get_application_queue(activity.info().task_queue)
     # Without a channel, the alert would only repeat the line above, and use up its one delivery.
     if alerting.are_approvers_unstated and alerting.channels and not runtime.is_in_development:
-        await send_notice(get_client(), _build_untold_notice(params, queue))
+        await send_shared_notice(get_client(), runtime, _build_untold_notice(params, queue))
     if not alerting.approval_channels:
         return
     request = await find_pending_request(runtime.ledger, runtime.ledger_saga_id(params.saga), params.key)
@@ -86,7 +86,7 @@ def _build_untold_notice(params: RequestApprovalInput, queue: str) -> Notice:
     text = NoticeText(
         key=f"no-approval-channel/{tool}",
         what=f"{tool} waits for approval, but nobody is told of its requests",
-        world="a request that nobody decides expires, and its step fails. Further requests of this tool send no alert",
+        world="a request that nobody decides expires, and its step fails",
         to_do=(
             "decide the requests that `rescind approvals` lists. Pass the approvers' channels as "
             "`RescindPlugin(approval_alerts=[...])`, or `approval_alerts=[]` if they learn of requests in another way"

@@ -14,6 +14,7 @@ An error's chain of causes can also include these types:
 """
 
 from collections.abc import Callable, Iterable, Mapping
+from itertools import islice
 
 from pydantic import ValidationError
 from pydantic_core import to_json
@@ -34,6 +35,7 @@ from rescind._core.contract._redaction import (
 from rescind._core.contract._sensitive import mask_text
 from rescind._core.contract._sentences import TRUNCATED_MESSAGE
 from rescind.evidence._exception_utils import error_message, iter_causes
+from rescind.evidence._unmasked_errors import keep_for_classifiers, list_linked_errors, read_message_state
 
 TAKEN_OVER_FAILURE_TYPE = "SagaTakenOver"
 
@@ -68,6 +70,14 @@ class SagaRefused(ApplicationError):
 
     def __init__(self, message: str) -> None:
         super().__init__(message, type="SagaRefused", non_retryable=True)
+
+
+class AlreadyCommitted(SagaRefused):
+    """A saga was not repeated, because an earlier one has committed its work, and none of that was undone.
+
+    Any other `SagaRefused` does not prove that the work is done. Outside the workflow, the failure's type is that of
+    the base class.
+    """
 
 
 class StepFailed(ApplicationError):
@@ -200,9 +210,11 @@ def mask_log_text(text: str) -> str:
 
 
 def mask_error_messages(error: BaseException) -> None:
-    """Mask and escape the messages of an error and its causes in place. Cut nothing, because classifiers read them."""
-    for linked in _list_linked_errors(error):
-        _replace_message(linked, _mask_and_escape)
+    """Mask and escape the messages of an error and its causes in place. Classifiers still see the originals."""
+    for linked in list_linked_errors(error):
+        original = read_message_state(linked)
+        if _replace_message(linked, _mask_and_escape):
+            keep_for_classifiers(linked, original)
 
 
 def truncate_oversized_messages(error: BaseException) -> None:
@@ -211,30 +223,23 @@ def truncate_oversized_messages(error: BaseException) -> None:
     Types and details stay, because a workflow may act on them. A failure that came from Temporal is left as it is,
     because the SDK would send its original form.
     """
-    chain = _list_linked_errors(error)
+    chain = list_linked_errors(error)
     if _are_messages_too_large(chain):
         for linked in chain:
             if not (isinstance(linked, FailureError) and linked.failure):
                 _replace_message(linked, truncate_and_escape)
 
 
-def _list_linked_errors(error: BaseException) -> list[BaseException]:
-    chain: list[BaseException] = []
-    linked: BaseException | None = error
-    while linked is not None and not any(linked is seen for seen in chain):
-        chain.append(linked)
-        linked = linked.__cause__ or linked.__context__
-    return chain
-
-
-def _replace_message(error: BaseException, convert: Callable[[str], str]) -> None:
+def _replace_message(error: BaseException, convert: Callable[[str], str]) -> bool:
+    """Convert an error's message in place, and return whether it has changed."""
     args = tuple(convert(arg) if isinstance(arg, str) else arg for arg in error.args)
     if args == error.args:
-        return
+        return False
     if isinstance(error, FailureError):  # Temporal sends its `message`, which has no setter
         FailureError.__init__(error, convert(error.message), exc_args=args)
     else:
         BaseException.__init__(error, *args)  # also works for a frozen dataclass
+    return True
 
 
 def _are_messages_too_large(errors: Iterable[BaseException]) -> bool:
@@ -253,19 +258,27 @@ def format_validation_errors(error: ValidationError, root: str) -> list[str]:
 
 
 def error_if_serializable(error: BaseException) -> BaseException | None:
-    """Return the error for use as a failure's cause, or None if Temporal cannot serialize its cause chain.
+    """Return the error for use as a failure's cause, or None if Temporal must not or cannot serialize it.
 
-    Call this only after the error was classified, because it applies `truncate_oversized_messages`.
+    Its chain of causes is ended in place before the first link that is too large or cannot be masked, so the errors
+    above that link keep their types and details. Call this only after the error was classified.
     """
     truncate_oversized_messages(error)
-    chain = list(iter_causes(error))
-    if len(chain) > _MAX_CAUSE_DEPTH or chain[-1].__cause__ is not None:  # too deep, or cyclic
-        return None
-    serializable = not _are_messages_too_large(chain) and all(
-        _mask_and_escape(error_message(cause)) == error_message(cause) and _has_serializable_details(cause)
-        for cause in chain
-    )
-    return error if serializable and not _has_secret_in_context(chain[-1]) else None
+    kept = list[BaseException]()
+    for link in islice(iter_causes(error), _MAX_CAUSE_DEPTH):
+        if _are_messages_too_large([*kept, link]) or not _is_deliverable(link):
+            break
+        kept.append(link)
+    if kept and (kept[-1].__cause__ is not None or _has_secret_in_context(kept[-1])):
+        object.__setattr__(
+            kept[-1], "__cause__", None
+        )  # also for a frozen dataclass; it suppresses the context too
+    return error if kept else None
+
+
+def _is_deliverable(error: BaseException) -> bool:
+    message = error_message(error)
+    return _mask_and_escape(message) == message and _has_serializable_details(error)
 
 
 def _has_secret_in_context(error: BaseException) -> bool:

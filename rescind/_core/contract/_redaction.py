@@ -25,6 +25,11 @@ _LOCATION = re.compile(r"[~.]*(?:/[a-z0-9_.-]+){2,}/?|[\w.~-]*(?:/[\w.-]+)+\.[a-
 _SHORT_WORD = r"[A-Za-z][a-z]{0,10}"
 _PLAIN_WORDS = re.compile(rf"{_SHORT_WORD}(?:[_.-]{_SHORT_WORD})?")
 _SECRET_KEY_KIND = re.compile(r"API|ACCESS|AUTH|CRYPT|MASTER|PRIVATE|SECRET|SIGN")
+_SECRET_ENDING = re.compile(r"(?:TOKEN|SECRETS?|PASS(?:WORD|WD|PHRASE)?|_PWD|(?:^|_)PAT|CREDENTIALS?)$")
+_HOST_OR_EMAIL = re.compile(r"(?:[\w.+-]+@)?(?:[a-z0-9-]{1,30}\.)+[a-z]{2,12}(?::\d+)?")
+"""A token can have dots too, but it has capitals or longer parts."""
+_WORD = r"(?:[A-Z]{1,15}|[A-Za-z][a-z]{0,14}(?:[A-Z][a-z]{2,14})*)"
+_WORDS = re.compile(rf"{_WORD}(?:[_.:/ -]{_WORD})*")
 _PUBLIC_NAME_SUFFIXES = ("USER", "USERNAME", "HOST", "DB", "DATABASE")
 _WEBHOOK_PATH = re.compile(r"""https?://[^/\s]+/([^\s,"']+)""")
 _PLAIN_PATH = re.compile(rf"(?:(?:{_SHORT_WORD}|v\d)(?:[/_.-]+|$))*")
@@ -65,7 +70,8 @@ def redact_secrets(data: JsonValue) -> JsonValue:
     Secrets are the values of variables whose names have a word such as `KEY`, `TOKEN`, `SECRET`, `PASS` or `PAT`, the
     keys in `RESCIND_KEYS`, the paths of webhook URLs, and passwords and tokens in URLs and DSNs (`password=...`,
     `https://user:password@host`, `?api_key=...`). Values shorter than 8 characters are ignored, and so are settings
-    that only describe a secret, such as `ACCESS_KEY_ID` or `PASSWORD_FILE`.
+    that only describe a secret, such as `ACCESS_KEY_ID` or `PASSWORD_FILE`. Unless a name ends in a secret word, an
+    email address or a host stays readable, and so do plain words under a bare `KEY`, as in `ROUTING_KEY=payments`.
     """
     return _replace_secrets(data, _list_secrets(tuple(os.environ.items())))
 
@@ -85,16 +91,12 @@ def redact_message(text: str) -> str:
 
 def redact_worker_secrets(text: str) -> str:
     """Like `redact_message`, but only for the secrets in the environment, which are quick to find in a long text."""
-    if not is_rescind_activity.get():
-        return text
-    for name, secret in _list_message_secrets(tuple(os.environ.items())):
-        if secret not in text:
-            continue
-        if _PLAIN_WORDS.fullmatch(secret):
-            text = re.sub(rf"(?<!\w){re.escape(secret)}(?!\w)", f"[{name.upper()}]", text)
-        else:
-            text = text.replace(secret, f"[{name.upper()}]")
-    return text
+    return redact_secrets_in_text(text) if is_rescind_activity.get() else text
+
+
+def list_placeholders() -> set[str]:
+    """Return the texts with which this process replaces its secrets."""
+    return {f"[{name.upper()}]" for name, _ in _list_secrets(tuple(os.environ.items()))}
 
 
 def mask_quoted_passwords(text: str) -> str:
@@ -122,28 +124,17 @@ def has_redaction_marker(text: str) -> bool:
 def _list_secrets(environment: tuple[tuple[str, str], ...]) -> Sequence[tuple[str, str]]:
     """Return each secret after its variable's name. The longest comes first, because it may contain a shorter one."""
     secrets = dict.fromkeys((name, form) for name, value in environment for form in _iter_forms(name, value))
-    return sorted(secrets, key=lambda secret: -len(secret[1]))
-
-
-@functools.lru_cache(maxsize=1)
-def _list_message_secrets(environment: tuple[tuple[str, str], ...]) -> Sequence[tuple[str, str]]:
-    """Return the secrets without the ordinary words, which a provider's error can contain by coincidence.
-
-    A classifier or a workflow may read the message, so masking such a word could change how a saga ends.
-    """
-    secrets = _list_secrets(environment)
-    return [(name, secret) for name, secret in secrets if not _is_ordinary_word(name, secret, environment)]
+    hidden = [(name, secret) for name, secret in secrets if not _is_ordinary_word(name, secret, environment)]
+    return sorted(hidden, key=lambda secret: -len(secret[1]))
 
 
 def _is_ordinary_word(name: str, secret: str, environment: tuple[tuple[str, str], ...]) -> bool:
-    """Return whether plain words name something, as in `ROUTING_KEY=payments`, or are a password that hides nothing.
+    """Return whether plain words are a password that hides nothing, and that any text can contain by coincidence.
 
     Such a password is part of its variable's name, or is also a login, a host or a database in a DSN.
     """
     if not _PLAIN_WORDS.fullmatch(secret):
         return False
-    if name.upper().endswith(("KEY", "KEYS")) and not _SECRET_KEY_KIND.search(name.upper()):
-        return True
     public_part = re.compile(rf"(?://|@|/|\b(?:user|host|dbname)=){re.escape(secret)}(?![\w@-])")
     return secret.upper() in name.upper() or any(
         public_part.search(value) or (value == secret and other.upper().endswith(_PUBLIC_NAME_SUFFIXES))
@@ -161,6 +152,8 @@ def _iter_forms(name: str, value: str) -> Iterator[str]:
 def _find_secrets(name: str, value: str) -> list[str]:
     if name == "RESCIND_KEYS":
         return _ENCRYPTION_KEY.findall(value)
+    if _is_plain_setting(name.upper(), value):
+        return []
     if name.endswith(_SECRET_NAME_SUFFIXES):
         return [value]
     if _is_named_secret(name.upper(), value):
@@ -176,6 +169,15 @@ def _find_secrets(name: str, value: str) -> list[str]:
     in_keywords += _UNQUOTED_PASSWORD.findall(value)  # with spaces
     unescaped = [re.sub(r"\\(.)", r"\1", password) for password in in_keywords]
     return list(dict.fromkeys([*in_urls, *in_keywords, *map(unquote, in_urls), *unescaped]))
+
+
+def _is_plain_setting(name: str, value: str) -> bool:
+    """Return whether a value names something, as in `TOKEN_ISSUER=acme.com`, and its name does not say otherwise."""
+    has_key_kind = bool(_SECRET_KEY_KIND.search(name))
+    if _SECRET_ENDING.search(name) or (has_key_kind and name.endswith(("KEY", "KEYS"))):
+        return False
+    is_bare_key = not has_key_kind and all("KEY" in word for word in _SECRET_WORD.findall(name))
+    return bool(_HOST_OR_EMAIL.fullmatch(value) or (is_bare_key and _WORDS.fullmatch(value)))
 
 
 def _is_named_secret(name: str, value: str) -> bool:
@@ -197,7 +199,12 @@ def _find_webhook_paths(name: str, value: str) -> Iterator[str]:
 def _replace_secrets(data: JsonValue, secrets: Sequence[tuple[str, str]]) -> JsonValue:
     if isinstance(data, str):
         for name, value in secrets:
-            data = data.replace(value, f"[{name.upper()}]")
+            if value not in data:
+                continue
+            if _PLAIN_WORDS.fullmatch(value):  # inside a longer word, it is a coincidence
+                data = re.sub(rf"(?<!\w){re.escape(value)}(?!\w)", f"[{name.upper()}]", data)
+            else:
+                data = data.replace(value, f"[{name.upper()}]")
         return data
     if isinstance(data, list):
         return [_replace_secrets(item, secrets) for item in data]

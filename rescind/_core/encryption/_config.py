@@ -85,7 +85,7 @@ class EncryptionConfig:
             return codec
         if isinstance(codec, _LayeredCodec):  # a client that was built from another client's configuration
             return self.build_codec(codec.inner) if self.key_ring else codec
-        codec = codec or _import_codec()
+        codec = codec or _import_converter().payload_codec
         if self.key_ring:
             return _LayeredCodec(inner=codec, key_ring=self.key_ring, is_enabled=self.is_enabled)
         if self.is_enabled and codec is None:
@@ -98,6 +98,8 @@ class EncryptionConfig:
     def configure_converter(self, converter: DataConverter | None) -> DataConverter:
         """Return a data converter that encrypts payloads and failure messages as configured."""
         converter = converter or DataConverter.default
+        if converter.external_storage is None and (storage := _import_converter().external_storage):
+            converter = replace(converter, external_storage=storage)
         codec = self.build_codec(converter.payload_codec)
         if self.is_enabled:
             failures = _with_encoded_messages(converter.failure_converter_class)
@@ -149,19 +151,25 @@ def _read_switch() -> bool | None:
     return _SWITCH_VALUES[value]
 
 
-def _import_codec() -> PayloadCodec | None:
+def _import_converter() -> DataConverter:
+    """Return a converter with what `RESCIND_CODEC` names. Only its codec and its External Storage are used."""
     name = os.environ.get("RESCIND_CODEC", "").strip()
     if not name:
-        return None
-    remedy = "Nothing was started. Name a PayloadCodec or its factory as module:name, and check PYTHONPATH."
+        return DataConverter.default
+    remedy = (
+        "Nothing was started. Name a PayloadCodec, a DataConverter or a factory of either as module:name, and check "
+        "PYTHONPATH."
+    )
     try:
         target = pkgutil.resolve_name(name)
-        codec: object = target if isinstance(target, PayloadCodec) else target()
+        named: object = target if isinstance(target, PayloadCodec | DataConverter) else target()
     except Exception as error:
         raise EncryptionError(f"Cannot load RESCIND_CODEC={name}: {error!r}. {remedy}") from error
-    if not isinstance(codec, PayloadCodec):
+    if isinstance(named, PayloadCodec):
+        return DataConverter(payload_codec=named)
+    if not isinstance(named, DataConverter):
         raise EncryptionError(f"RESCIND_CODEC={name} is not a payload codec. {remedy}")
-    return codec
+    return named
 
 
 @dataclass(frozen=True)

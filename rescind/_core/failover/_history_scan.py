@@ -46,6 +46,7 @@ class HistoryScan:
         scanned: The IDs of the runs that an earlier pass found to have nothing to restore. They are not read.
         save: Stores the IDs of more such runs. It raises if the repair's pause is over, which ends the scan.
         interrupted: After `run`, the runs that closed during a workflow task, whose local activities no history shows.
+        skipped: After `run`, the IDs of the workflows that `skip_unreadable` has left out.
     """
 
     client: Client
@@ -55,6 +56,7 @@ class HistoryScan:
     scanned: Collection[str] = ()
     save: Callable[[Sequence[str]], Awaitable[None]] | None = None
     interrupted: list[RunHistory] = field(default_factory=list[RunHistory], init=False)
+    skipped: set[str] = field(default_factory=set[str], init=False)
     _unsaved: list[str] = field(default_factory=list[str], init=False)
 
     async def run(self) -> list[HistoryCall]:
@@ -106,6 +108,7 @@ class HistoryScan:
             run, activities = await self._read_with_retries(listed)
         except UnreadableHistoryError:
             if self.skip_unreadable:
+                self.skipped.add(listed.execution.workflow_id)
                 return []
             raise
         recent = _select_recent(activities, self.since)

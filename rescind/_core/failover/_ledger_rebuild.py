@@ -55,7 +55,7 @@ from rescind._core.ledger._errors import IllegalTransition
 from rescind._core.ledger._restore_calls import REPAIR_EPOCH, StepChanges
 from rescind._core.ledger._results import StepIsolation
 from rescind._core.protocol import _saga_activities
-from rescind._core.protocol._keys import make_effect_key
+from rescind._core.protocol._keys import get_application_queue, make_effect_key
 from rescind._core.protocol._locks import WAIT_FOR_LOCKS_ACTIVITY
 from rescind._core.protocol._states import RecordState, SagaState
 from rescind._core.protocol._system_workflows import undo_id
@@ -81,6 +81,8 @@ class LedgerRebuilder:
         handed_over: The new states of the steps whose history could not be replayed, by key.
         open_steps: The same, plus the steps that got an attempt with an unknown outcome, which are `intended`.
         unseen_workflows: The IDs of the workflows that may have lost a quick step. The repair sets this after its scan.
+        skipped_workflows: The IDs of the workflows whose histories that scan could not read.
+        active_sagas: The task queue of each saga whose activities were compared with the ledger.
     """
 
     def __init__(self, ledger: Ledger, namespace_id: str) -> None:
@@ -91,6 +93,8 @@ class LedgerRebuilder:
         self.handed_over = dict[str, RecordState]()
         self.open_steps = dict[str, RecordState]()
         self.unseen_workflows = set[str]()
+        self.skipped_workflows = set[str]()
+        self.active_sagas = dict[str, str]()
 
     async def apply(
         self, activities: Sequence[HistoryCall], check: Callable[[], Awaitable[None]] | None = None
@@ -99,6 +103,7 @@ class LedgerRebuilder:
 
         `check` precedes each write, and raises if the activities are out of date.
         """
+        self.active_sagas |= {item.saga: get_application_queue(item.run.task_queue) for item in activities}
         activities = apply_request_changes(activities)
         steps = await self._build_timelines(activities)
         # The sort is stable, so writes with equal times keep the order of this list.
@@ -184,7 +189,10 @@ class LedgerRebuilder:
                 _saga_activities.SEAL_ACTIVITY
             )  # a local seal has none, and is never final
             state = SagaState.COMMITTED if seal and seal.final else SagaState.SEALED
-            return await self._ledger.restore_saga(saga, state)
+            was_missing = await self._ledger.restore_saga(saga, state)
+            if seal and seal.undo_within is not None:
+                await self._ledger.limit_undo(saga, REPAIR_EPOCH, seal.undo_within)
+            return was_missing
         if activity.has_type(_saga_activities.BEGIN_UNWIND_ACTIVITY):
             if activity.require_result(_saga_activities.BEGIN_UNWIND_ACTIVITY).pivot:
                 return False

@@ -1,4 +1,4 @@
-"""Notices a database failover in each worker, and repairs the ledger in one of them while sagas are paused.
+"""Notices a failover or a restore in each worker, and repairs the ledger in one of them while sagas are paused.
 
 Each worker checks the timeline every two seconds. After a change it restores its unfinished attempts, with their
 before-images, and reports which of them made no call. One worker then reads the histories of the workflows that are
@@ -37,6 +37,7 @@ from rescind._core.contract._catalogue import Catalogue
 from rescind._core.contract._tool import AnyTool
 from rescind._core.failover._history_scan import HistoryScan
 from rescind._core.failover._ledger_rebuild import LedgerRebuilder
+from rescind._core.failover._loss_notice import report_loss
 from rescind._core.failover._restore_check import check_for_restore
 from rescind._core.failover._unseen_calls import report_unseen_calls
 from rescind._core.ledger._client import Ledger
@@ -117,6 +118,8 @@ async def repair_ledger(
             if has_workers:
                 await _wait_for_tool_settings(ledger, namespace_id)
             await check_for_restore(client, ledger, namespace_id)
+            if rebuilder.restored or (await ledger.watch_timeline(namespace_id)).has_lost_writes:
+                await report_loss(client, rebuilder, status.complete_at)
             await ledger.finish_repair(namespace_id, status.timeline, who)
     return rebuilder.restored
 
@@ -229,6 +232,7 @@ async def _rebuild_paused_sagas(
     # Give the workers time to report the attempts that the scan has counted.
     await asyncio.sleep(TIMINGS.failover_report_seconds)
     await rebuilder.apply(activities, check=require_same_pause)
+    rebuilder.skipped_workflows |= scan.skipped
     rebuilder.unseen_workflows |= await report_unseen_calls(client, scan.interrupted, plan.recorded_queues)
 
 
@@ -324,7 +328,7 @@ class FailoverWatcher(AttemptMemory):
         while True:
             await self._is_repairer.wait()
             _LOG.warning(
-                "The ledger's database has failed over. Sagas are paused while it is checked for lost writes."
+                "The ledger's database has failed over or was restored. Sagas are paused for its repair."
             )
             try:
                 restored = await repair_ledger(client, runtime.ledger, runtime.namespace_id, self._name)

@@ -142,7 +142,7 @@ class OperatorPolicy(FrozenModel, extra="forbid"):
 
     @classmethod
     def load(cls, path: str | os.PathLike[str] | None = None) -> Self | None:
-        """Read a policy file, by default the one named by `RESCIND_OPERATORS`. Return None if neither is set.
+        """Read a policy file, by default the one named by `RESCIND_OPERATORS`. Return None if neither names one.
 
         Raises:
             PolicyError: The file is unreadable or invalid.
@@ -150,7 +150,7 @@ class OperatorPolicy(FrozenModel, extra="forbid"):
         source = path
         if source is None:
             source = os.environ.get(_POLICY_VARIABLE, "").rstrip("\r\n")
-            if not source:
+            if not source or is_policy_declined():
                 return None
         try:
             return cls.model_validate(parse_toml(read_text_file(Path(source).expanduser())))
@@ -266,3 +266,8 @@ def _normalize_name(name: str) -> str:
     Unicode case folding would merge different addresses, such as one with K and one with the Kelvin sign.
     """
     return name.strip().encode().lower().decode()
+
+
+def is_policy_declined() -> bool:
+    """Return whether the environment states that no policy is wanted."""
+    return os.environ.get(_POLICY_VARIABLE, "").strip().lower() == "none"

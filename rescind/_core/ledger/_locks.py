@@ -32,10 +32,14 @@ class LockEntry:
 
 @dataclass(frozen=True, slots=True)
 class EarlierOutcome:
-    """A predecessor whose effects remain, because it has `completed` or because its undo is incomplete."""
+    """A predecessor whose effects remain, because it has `completed` or because its undo is incomplete.
+
+    It `is_whole` if it has committed, and none of its steps was undone. That is unknown once it is purged.
+    """
 
     saga: str
     completed: bool
+    is_whole: bool = False
 
 
 class LockCalls(LedgerConnection):

@@ -35,6 +35,7 @@ class BeginRequest:
         other_digests: Digests of the same request under other encryption keys. They are not stored.
         equal_steps: For a step after a pivot, the number of other steps after it that have the same request and may
             have an effect, as far as the caller knows. A new step is rejected if earlier runs have made more.
+        rejects_equal_call: Whether a new step is rejected while an equal one of its workflow ID needs an operator.
         waits_on_failure: Whether the workflow waits for an operator if the step fails, so that it can be held.
         isolation: The step's resources and locks. Without it, the step waits for no other saga.
         labels: What operators find the saga by. The first labels are kept.
@@ -53,6 +54,7 @@ class BeginRequest:
     activity_attempt: int | None = None
     other_digests: tuple[str, ...] = ()
     equal_steps: int | None = None
+    rejects_equal_call: bool = False
     waits_on_failure: bool = False
     isolation: StepIsolation | None = None
     labels: SagaLabels | None = None

@@ -52,6 +52,7 @@ class TimelineStatus:
         paused_seconds: How long ago a worker noticed the failover.
         has_incomplete: Whether rebuilt effects wait for the settings of their tools.
         has_due_waiters: Whether a saga has changed for which a workflow waits.
+        has_lost_writes: Whether the pause has evidence of a loss or a restore.
     """
 
     is_paused: bool
@@ -61,6 +62,7 @@ class TimelineStatus:
     paused_seconds: float
     has_incomplete: bool
     has_due_waiters: bool = False
+    has_lost_writes: bool = False
 
 
 @dataclass(frozen=True, slots=True)

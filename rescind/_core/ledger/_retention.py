@@ -46,6 +46,7 @@ class PurgeResult:
 
     The reasons in `kept` are:
 
+    - `longer name`: The ID continues the last word of the prefix, as `customer-12` does for `customer-1`.
     - `unresolved`: A step is stuck or in doubt.
     - `unfinished`: The saga is running or being undone, or the sweeper has not yet confirmed its commit.
     - `attempt in flight`: An attempt can still take effect, or never reported and its deadline passed less than 30
@@ -96,7 +97,7 @@ class RetentionCalls(LedgerConnection):
         Args:
             file: A file opened in binary mode.
             older_than: Export only sagas whose last change is older than this age or time, and no tombstones.
-            prefix: Export only sagas whose ID starts with this.
+            prefix: Export only sagas whose ID starts with this, and does not continue its last word or number.
             progress: Called after each page with the number of sagas written so far.
 
         Raises:
@@ -128,7 +129,7 @@ class RetentionCalls(LedgerConnection):
 
         Args:
             older_than: Purge only sagas whose last change is older than this age or time.
-            prefix: Purge only sagas whose ID starts with this.
+            prefix: Purge only sagas whose ID starts with this, and does not continue its last word or number.
             dry_run: Count the sagas and change nothing.
             batch_size: The maximum number of sagas per transaction.
             progress: Called after each batch with the totals so far.

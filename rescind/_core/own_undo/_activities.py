@@ -84,7 +84,7 @@ def create_own_undo_activities(runtime: WorkerRuntime) -> Sequence[Any]:
 
     @activity.defn(name=specs.REQUEST_UNDO_ACTIVITY.name)
     async def request_undo(params: specs.RequestUndoInput) -> RequestUndoResult:
-        return await _request_undo(runtime, params)
+        return await request_undo(runtime, params)
 
     return (match_compensation, record_overlapping_call, record_explicit_undo, request_undo)
 
@@ -247,7 +247,7 @@ def _began_from_nothing(step: RecordedStep | None) -> bool:
     return baseline is not None and baseline.lookup == "absent"
 
 
-async def _request_undo(runtime: WorkerRuntime, params: specs.RequestUndoInput) -> RequestUndoResult:
+async def request_undo(runtime: WorkerRuntime, params: specs.RequestUndoInput) -> RequestUndoResult:
     """Return the outstanding effects under a step's name, or why `Saga.undo` must refuse.
 
     If the saga is sealed or committed, also record the request in the ledger.
@@ -292,6 +292,7 @@ def _find_obstacle(saga: SagaOutline, effect: EffectOutline) -> str | None:
         return None
     if origin.undo.compensate is None:
         return f"{format_tool_name(effect.tool)} is irreversible"
-    if origin.undo_within is not None and (saga.since_seal or 0) > origin.undo_within:
+    left = saga.compute_seconds_left(origin.undo_within)
+    if left is not None and left < 0:
         return f"the undo window of {format_tool_name(effect.tool)} has expired"
     return None

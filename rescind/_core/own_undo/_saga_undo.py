@@ -68,7 +68,8 @@ def _is_task(value: object) -> bool:
 async def _undo(block: SagaBlock, step: str, lock: asyncio.Lock) -> None:
     """Undo the step in its open saga. If that saga is ending, wait for its end and undo whatever remains."""
     context = block.context
-    block.hold_commit()
+    if block.hold_commit():
+        context.progress.undos_after_commit.append(step)
     is_open = context.progress.task is not None and not context.progress.is_closed
     if is_open and await run_before_commit(context, _undo_in_open_saga(context, step)):
         return

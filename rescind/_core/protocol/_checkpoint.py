@@ -62,11 +62,13 @@ class UnannouncedCalls(FrozenModel):
         unjoined: Calls that have a declaration, but were made outside the saga's block.
         undeclared: Calls that have no declaration.
         due: Undeclared calls that a partial rollback has already passed.
+        children: The latest child workflows that are no steps, each as its type and its saga ID without a key.
     """
 
     unjoined: tuple[str, ...] = ()
     undeclared: tuple[str, ...] = ()
     due: tuple[str, ...] = ()
+    children: tuple[tuple[str, str], ...] = ()
 
 
 class SagaCheckpoint(FrozenModel):

@@ -95,12 +95,14 @@ class OnceResult(FrozenModel):
         reason: Why they forbid it, or None if they have completed or `is_undecided` is set.
         is_of_retry: Whether the worker has answered for a `once` other than True.
         is_undecided: Whether they are an earlier attempt's, and were neither committed nor rolled back in time.
+        is_whole: Whether one of them has committed, and none of its steps was undone.
     """
 
     sagas: list[str]
     reason: str | None = None
     is_of_retry: bool = False
     is_undecided: bool = False
+    is_whole: bool = False
 
 
 WAIT_FOR_LOCKS_ACTIVITY: ActivitySpec[LockRequest, None] = ActivitySpec(

@@ -36,6 +36,7 @@ class StepOrigin(FrozenModel):
         header_checksums: Checksums of the dropped headers of a local activity, whose history does not have them.
         undo: How to settle and undo the step. Its `queue` is set, and `compensate` is None if it is irreversible.
         risk: The tool's risk.
+        has_critical_undo: Whether the compensation is itself declared as a critical step.
         undo_within: The undo window in seconds, or None for no limit.
         parameters: The parameter names of an `undoable` activity, in order.
         may_duplicate: Whether the step is retried although an earlier attempt may have had an effect of its own.
@@ -67,6 +68,7 @@ class StepOrigin(FrozenModel):
     header_checksums: dict[str, str] = Field(default={})
     undo: UndoSpec
     risk: Risk
+    has_critical_undo: bool = False
     undo_within: float | None = None
     parameters: tuple[str, ...] = ()
     may_duplicate: bool = False
@@ -97,8 +99,9 @@ class StepOrigin(FrozenModel):
         ):
             if members.get(name, "") is None:
                 del members[name]
-        if not self.false_renames:
-            members.pop("false_renames", None)
+        for name in ("false_renames", "has_critical_undo"):
+            if not members.get(name):
+                members.pop(name, None)
         return members
 
 

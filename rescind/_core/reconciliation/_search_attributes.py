@@ -176,7 +176,7 @@ async def _register_attributes(client: Client, missing: list[str], command: str)
 def _format_register_command(client: Client, missing: list[str]) -> str:
     host = client.service_client.config.target_host
     if any(domain in host for domain in _TEMPORAL_CLOUD_DOMAINS):  # Temporal Cloud has no OperatorService
-        attributes = " ".join(f"--search-attribute {name}=Keyword" for name in missing)
-        return f"tcld namespace search-attributes add --namespace {client.namespace} {attributes}"
+        command = f"temporal cloud namespace search-attribute create --namespace {client.namespace}"
+        return " && ".join(f"{command} --name {name} --type Keyword" for name in missing)
     names = " ".join(f"--name {name} --type Keyword" for name in missing)
     return f"temporal operator search-attribute create --namespace {client.namespace} {names}"

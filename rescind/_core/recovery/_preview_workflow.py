@@ -15,7 +15,6 @@ from temporalio.exceptions import ActivityError
 from rescind._core._timings import TIMINGS
 from rescind._core.contract._errors import get_cause_message
 from rescind._core.contract._models import FrozenModel
-from rescind._core.contract._tool import Risk
 from rescind._core.protocol._activity_spec import ActivitySpec
 from rescind._core.protocol._keys import split_version_queue
 from rescind._core.protocol._payloads import StepRef
@@ -109,6 +108,7 @@ class SagaUndoPreview(FrozenModel):
         checks: The checks that the workflow has yet to run.
         untracked_calls: The saga's calls without an undo, whose effects would remain.
         warning: Set if steps before the saga's pivot would be undone while the pivot stays.
+        needs_approval: Whether the undo would wait for a second approver.
     """
 
     state: SagaState
@@ -119,12 +119,7 @@ class SagaUndoPreview(FrozenModel):
     checks: list[StepCheck] = Field(default=[])
     untracked_calls: list[str] = Field(default=[])
     warning: str | None = None
-
-    @property
-    def needs_approval(self) -> bool:
-        """Whether the undo would wait for a second approver."""
-        committed = self.state in (SagaState.COMMITTED, SagaState.SEALED)
-        return committed and any(step.risk == Risk.CRITICAL and not step.left for step in self.steps)
+    needs_approval: bool = False
 
     @property
     def would_be_clean(self) -> bool:

@@ -14,6 +14,8 @@ from temporalio import workflow
 from temporalio.exceptions import ActivityError, ApplicationError
 
 from rescind._core._timings import TIMINGS
+from rescind._core.adapters._named_steps import is_critical_call
+from rescind._core.adapters._step_kind import get_step_kind
 from rescind._core.contract._catalogue import Catalogue
 from rescind._core.contract._errors import (
     StepFailed,
@@ -30,7 +32,7 @@ from rescind._core.contract._sentences import (
     REQUESTED_UNDO_PREFIX,
 )
 from rescind._core.contract._tool import Risk
-from rescind._core.ledger._recovery import EffectOutline
+from rescind._core.ledger._recovery import EffectOutline, SagaOutline
 from rescind._core.protocol._formatting import format_hashed_summary, mask_stored_request
 from rescind._core.protocol._keys import approval_digest, make_effect_key
 from rescind._core.protocol._operator_input import Action
@@ -77,8 +79,13 @@ _REQUIRED_APPROVERS = 2
 _MAX_LISTED_CRITICAL_STEPS = 30
 
 
-def summarize_critical_steps(catalogue: Catalogue, effects: Iterable[EffectOutline]) -> list[str]:
-    """Summarize the outstanding, undoable steps of critical tools, newest first."""
+def summarize_critical_steps(
+    catalogue: Catalogue, saga: SagaOutline, effects: Iterable[EffectOutline]
+) -> list[str]:
+    """Summarize the steps of a committed saga whose undo needs a second person, newest first.
+
+    Either the step or its compensation is declared as critical. An undo that has begun needs nobody again.
+    """
     # The layout of these lines is hashed into the approval digest.
     summaries = [
         f"{effect.key.rpartition('/')[2]}: "
@@ -86,6 +93,7 @@ def summarize_critical_steps(catalogue: Catalogue, effects: Iterable[EffectOutli
         for effect in effects
         if effect.state in OUTSTANDING_STATES
         and not effect.no_op
+        and effect.key not in saga.part
         and _is_undoable_and_critical(catalogue, effect)
     ]
     summaries.reverse()
@@ -97,9 +105,16 @@ def summarize_critical_steps(catalogue: Catalogue, effects: Iterable[EffectOutli
 
 def _is_undoable_and_critical(catalogue: Catalogue, effect: EffectOutline) -> bool:
     if tool := find_local_tool(catalogue, effect):
-        return tool.risk is Risk.CRITICAL and tool.compensate is not None
+        is_critical = tool.risk is Risk.CRITICAL or is_critical_call(get_step_kind(tool).undo_name)
+        return is_critical and tool.compensate is not None
     origin = parse_origin(effect.origin)
-    return origin is not None and origin.risk is Risk.CRITICAL and origin.undo.compensate is not None
+    if origin is None or origin.undo.compensate is None:
+        return False
+    return (
+        origin.risk is Risk.CRITICAL
+        or origin.has_critical_undo
+        or is_critical_call(origin.undo.declared_name)
+    )
 
 
 def undo_approval_digest(params: UndoSagaInput, critical: list[str]) -> str:

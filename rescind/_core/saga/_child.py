@@ -250,6 +250,7 @@ def _add_unannounced_calls(context: SagaContext, report: SagaReport | SagaCheckp
     elif calls := report.unannounced:
         context.note_undeclared_calls(calls.undeclared)
         context.passed_calls.add_unjoined(calls.unjoined)
+        context.passed_calls.add_children(calls.children)
         context.passed_calls.mark_passed(calls.due)
 
 

@@ -22,7 +22,13 @@ from temporalio.worker import StartChildWorkflowInput
 from temporalio.workflow import ActivityHandle
 
 from rescind._core._timings import TIMINGS
-from rescind._core.contract._errors import SagaRefused, StepFailed, get_cause_message, raise_if_taken_over
+from rescind._core.contract._errors import (
+    AlreadyCommitted,
+    SagaRefused,
+    StepFailed,
+    get_cause_message,
+    raise_if_taken_over,
+)
 from rescind._core.protocol import _locks
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._report import Record
@@ -209,7 +215,8 @@ async def require_no_earlier_commit(context: SagaContext, *, once: Literal[False
             type="LockUnavailable",
         )
     if earlier.sagas:
-        raise SagaRefused(
+        refusal = AlreadyCommitted if earlier.is_whole else SagaRefused
+        raise refusal(
             earlier.reason
             or f"an earlier attempt of this workflow has committed the saga {earlier.sagas[0]}. Its steps stay, and "
             "nothing was done again. Catch SagaRefused to go on with the remaining work, or pass once=False if every "
@@ -237,7 +244,8 @@ async def require_first_execution(context: SagaContext) -> None:
     """Wait for earlier sagas with this workflow ID and key, and raise `SagaRefused` if effects remain."""
     earlier = await _start_once_check(context, once=True)
     if earlier.sagas:
-        raise SagaRefused(
+        refusal = AlreadyCommitted if earlier.is_whole else SagaRefused
+        raise refusal(
             earlier.reason
             or f"a saga with this workflow ID has already completed: {', '.join(earlier.sagas[:_MAX_LISTED_SAGAS])}. "
             "Nothing was done. To repeat the work, undo that saga first or use another workflow ID"

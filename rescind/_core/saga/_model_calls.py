@@ -12,6 +12,7 @@ The workflow's own calls are never stopped, because its code has seen the failur
 3. `ModelCall.admit` makes an irreversible call wait for the response's reversible calls, and rejects it if one failed.
    A *message* waits too. It is a call to a tool with `stands_if`, such as an email, which an undo can only correct.
 4. `ModelCall.reject_repeat` asks the model once whether it means a call that equals one of the saga's steps.
+   `ModelCall.reject_masks` does so for a call that has a placeholder which masking has shown to it.
 
 The calls that one tool function of the application makes are an exception to the third rule, because that function sees
 each result before its next call. `ModelCall._is_unseen` decides this.
@@ -43,6 +44,7 @@ from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.protocol._states import RecordState
 from rescind._core.saga._agent_frameworks import model_request_counts
 from rescind._core.saga._cancellation import is_workflow_cancelled
+from rescind._core.saga._given_masks import find_given_masks
 from rescind._core.saga._model_writes import RefusedRepeat, fill_defaults, record_refusal
 from rescind._core.saga._patches import Patch
 from rescind._core.saga._state import SagaContext
@@ -289,6 +291,19 @@ class ModelCall:
             self.is_skipped = True
             raise SagaRefused(f"Invalid arguments; nothing was done: {problems}")
 
+    def reject_masks(self, context: SagaContext, tool: AnyTool, request: JsonValue) -> None:
+        """Raise `SagaRefused` for a write that has a placeholder in place of a value, unless the model insists."""
+        masks = [] if self.is_planned else find_given_masks(request)
+        subject = f"{tool.name} with a mask"  # insisting on a mask must not also confirm a repeat
+        is_refused = bool(masks) and not self._use_refusal(context, subject, request)
+        if record_refusal("mask", is_refused=is_refused):
+            self._note_refusal(context, subject, request, name=format_tool_name(tool.name))
+            raise SagaRefused(
+                f"{format_tool_name(tool.name)} was not run, because {' and '.join(masks) or 'a part of it'} stands "
+                "for a value that is hidden from you. Only if you mean to write that very text, call it again, and it "
+                "will run"
+            )
+
     def reject_repeat(self, context: SagaContext, tool: AnyTool, request: JsonValue) -> None:
         """Raise `SagaRefused` for a call that equals a step, unless the model has been told so and insists.
 
@@ -314,14 +329,17 @@ class ModelCall:
         if not record_refusal("repeat", is_refused=step is not None and not is_meant):
             return
         name = format_tool_name(tool)
-        self.is_skipped = True
-        self.note_failure(context, name)
-        refusal = RefusedRepeat(tool, request, next(_moments), ModelResponse.count(context))
-        context.model_writes.refused_repeats.append(refusal)
+        self._note_refusal(context, tool, request, name=name)
         raise SagaRefused(
             f"{name} was not run, because {step or 'an earlier step'} has already made the same call. Only if you need "
             "it once more, such as for a second item or to set a value back, call it again, and it will run"
         )
+
+    def _note_refusal(self, context: SagaContext, subject: str, request: JsonValue, *, name: str) -> None:
+        self.is_skipped = True
+        self.note_failure(context, name)
+        refusal = RefusedRepeat(subject, request, next(_moments), ModelResponse.count(context))
+        context.model_writes.refused_repeats.append(refusal)
 
     def _use_refusal(self, context: SagaContext, tool: str, request: JsonValue) -> bool:
         """Use up one refusal of an equal call that preceded this call's response, and return whether there was one."""

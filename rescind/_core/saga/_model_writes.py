@@ -22,7 +22,7 @@ _check_counts = WeakKeyDictionary[asyncio.AbstractEventLoop, Counter[str]]()
 """The number of checks of each kind, by run. Each run has an event loop of its own."""
 
 
-def record_refusal(kind: Literal["arguments", "repeat", "tools"], *, is_refused: bool) -> bool:
+def record_refusal(kind: Literal["arguments", "mask", "repeat", "tools"], *, is_refused: bool) -> bool:
     """Return `is_refused`, or on replay what the run decided. Call it for every check, because checks are numbered.
 
     Only a refusal writes a marker. So a history from before the check replays, and so does one whose declarations have
@@ -36,7 +36,7 @@ def record_refusal(kind: Literal["arguments", "repeat", "tools"], *, is_refused:
 
 @dataclass(eq=False)
 class RefusedRepeat:
-    """A call that was not run because it equals a step. It lets one equal call of a later response run.
+    """A call that was not run because it equals a step or has a mask. It lets one equal call of a later response run.
 
     Attributes:
         tool: The tool's name.

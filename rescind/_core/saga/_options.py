@@ -23,6 +23,7 @@ class SagaOptions:
         parallel_undo: Whether steps record what runs concurrently with them.
         read_only_calls: The names of calls that need no undo.
         lock_timeout: The limit of each wait for a lock or an earlier saga.
+        undo_within: How long after its commit the saga can be undone.
     """
 
     reference: str | None = None
@@ -31,6 +32,7 @@ class SagaOptions:
     parallel_undo: bool = False
     read_only_calls: frozenset[str] = frozenset()
     lock_timeout: timedelta = DEFAULT_LOCK_TIMEOUT
+    undo_within: timedelta | None = None
 
     def inherit_from(self, parent: ChildSagaPosition) -> Self:
         """Return a child saga's options. It cannot turn off what its parent has turned on."""

@@ -38,6 +38,7 @@ from rescind._core.protocol._formatting import format_untracked_calls
 from rescind._core.protocol._keys import parse_saga_id
 from rescind._core.protocol._pivot_advice import CANCELLATION_ADVICE
 from rescind._core.protocol._report import Outcome, SagaReport
+from rescind._core.saga._patches import Patch
 
 _MAX_LISTED_STEPS = 10
 
@@ -95,7 +96,12 @@ def is_retryable(error: BaseException) -> bool:
 
 def _format_unresolved_steps(report: SagaReport) -> str:
     listed = report.left[:_MAX_LISTED_STEPS]
-    entries = [f"{step.summary} is {step.state.value}: {step.error or 'no reason known'}" for step in listed]
+    # Temporal stores a failure's message in plain text, whereas a codec covers the report in its details.
+    has_arguments = not Patch.OMIT_ARGUMENTS.is_active()
+    entries = [
+        f"{step.summary if has_arguments else step.step} is {step.state.value}: {step.error or 'no reason known'}"
+        for step in listed
+    ]
     if more := report.tally.standing - len(listed):
         entries.append(f"and {more} more, which are in the ledger")
     return "; ".join(entries)

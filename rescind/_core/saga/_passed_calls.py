@@ -3,7 +3,7 @@
 | The call | The alert |
 |---|---|
 | Has a declaration, but joined no saga, as in a handler | For each saga without a key that rolls back |
-| Has no declaration | One for each workflow type and call name, if the rollback undoes a step |
+| Has no declaration | Shared by each workflow type and call name, if the rollback undoes a step |
 
 A declared call is known to write, whereas an undeclared one may be a read that every declined order passes. Listed
 reads, retired declarations and all calls under `undoable_only=False` alert nobody. Neither do the calls that Rescind
@@ -21,6 +21,8 @@ from rescind._core.protocol._checkpoint import UnannouncedCalls
 from rescind._core.protocol._formatting import format_untracked_calls
 from rescind._core.protocol._payloads import Notice, NoticeText
 
+_MAX_CHILDREN = 100
+
 
 class PassedCalls:
     """The calls of one saga about which a rollback would alert, or has yet to alert.
@@ -36,6 +38,7 @@ class PassedCalls:
         self.count = 0
         self._undeclared = dict.fromkeys(inherited.undeclared, 0)  # by name, `count` after the latest call
         self._due = set(inherited.due)
+        self._children = list(inherited.children)
 
     def add_unjoined(self, names: Iterable[str]) -> None:
         """Note declared calls that joined no saga."""
@@ -45,6 +48,10 @@ class PassedCalls:
         """Note a call that has no declaration."""
         self.count += 1
         self._undeclared[name] = self.count
+
+    def add_children(self, children: Iterable[tuple[str, str]]) -> None:
+        """Note the type and the execution of child workflows that are no steps. A checkpoint limits their number."""
+        self._children = [*self._children, *children][-_MAX_CHILDREN:]
 
     def list_undeclared(self, *, since: int | None = None) -> list[str]:
         """Return the names of all undeclared calls, or of those that were made since `count` had this value."""
@@ -60,7 +67,10 @@ class PassedCalls:
         """Return and forget the alerts that are due."""
         names = sorted(self._due)
         self._due.clear()
-        return tuple(_build_notice(saga, reference, name) for name in names)
+        return tuple(_build_notice(saga, reference, name, self._list_executions(name)) for name in names)
+
+    def _list_executions(self, name: str) -> tuple[str, ...]:
+        return tuple(execution for child, execution in self._children if child == name)
 
     def summarize(self) -> UnannouncedCalls | None:
         """Return what the next run or the parent saga must know, if anything."""
@@ -70,18 +80,16 @@ class PassedCalls:
             unjoined=tuple(sorted(self.unjoined)),
             undeclared=tuple(self._undeclared),
             due=tuple(sorted(self._due)),
+            children=tuple(self._children),
         )
 
 
-def _build_notice(saga: str, reference: str | None, name: str) -> Notice:
+def _build_notice(saga: str, reference: str | None, name: str, children: tuple[str, ...]) -> Notice:
     info = workflow.info()
     text = NoticeText(
         key=f"undeclared-call/{name}#{info.workflow_type}",
         what=f"{info.workflow_type} has rolled back past a call that may write. {format_untracked_calls([name])}",
-        world=(
-            "any effect of this call remains, although steps were undone. Further rollbacks of this workflow type past "
-            "this call send no alert"
-        ),
+        world="any effect of this call remains, although steps were undone",
         to_do=(
             "if the call writes, check these sagas and declare it `undoable`. If it only reads, list it in "
             "`Saga(read_only_calls=[...])`. If its effect may stay, write `Saga(undoable_only=False)`"
@@ -94,4 +102,5 @@ def _build_notice(saga: str, reference: str | None, name: str) -> Notice:
         untracked_calls=(name,),
         cause=text,
         is_shared=True,
+        children=children,
     )

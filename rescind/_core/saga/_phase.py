@@ -152,6 +152,7 @@ class SagaProgress:
         abort_cause: Why the workflow is closing before the saga has ended, or None.
         interruption: What caused the rollback, unless the block's own code did. If there are also untracked calls, an
             operator is alerted.
+        undos_after_commit: The steps that `Saga.undo` was given after a final commit.
     """
 
     def __init__(self) -> None:
@@ -168,6 +169,7 @@ class SagaProgress:
         self.has_continued = False
         self.abort_cause: BaseException | None = None
         self.interruption: str | None = None
+        self.undos_after_commit = list[str]()
 
     # The phase.
 

@@ -157,6 +157,7 @@ async def _run_seal(context: SagaContext, activity_id: str, *, final: bool) -> E
     context.set_headline("done")
     info = workflow.info()
     was_reset = info.run_id != info.original_execution_run_id
+    window = context.options.undo_within
     params = SealInput(
         saga=context.saga,
         epoch=context.epoch,
@@ -169,6 +170,8 @@ async def _run_seal(context: SagaContext, activity_id: str, *, final: bool) -> E
         reference=context.options.reference,
         original_run_id=info.original_execution_run_id if was_reset else None,
         shared_notices=context.passed_calls.take_notices(context.saga, context.options.reference),
+        undo_within=None if window is None else window.total_seconds(),
+        undos=tuple(context.progress.undos_after_commit),
     )
     context.progress.begin_seal(keeps_locks=params.keeps_locks)
     summary = f"done: {len(keys)} steps applied"

@@ -50,6 +50,7 @@ from rescind._core.temporal_reads._workflow_status import (
     describe_workflow_or_none,
     is_run_open,
 )
+from rescind._core.worker.coordination._shared_notices import send_due_digest
 from rescind._core.worker.coordination._start_recovery import RecoveryOutcome, SagaRecovery
 from rescind._core.worker.runtime._failures import truncated_message
 from rescind._core.worker.runtime._outage_log import OUTAGE_STATUSES
@@ -195,6 +196,7 @@ class Sweeper:
                 task.cancel()
             await asyncio.gather(*self._queries, return_exceptions=True)
         await self.runtime.ledger.clear_stalls(self.tally.resumed)
+        await send_due_digest(self.client, self.runtime)
         if self.tally.too_many_gone:
             self.tally.findings.append(
                 _findings.missing_workflows_finding(self.tally.gone, self.tally.scanned)

@@ -49,7 +49,7 @@ def _choose_activity(params: SweepAlertInput) -> ActivitySpec[SendAlertInput, No
     spec = copy.copy(SEND_ALERT_ACTIVITY)
     # Of the alerts that take this path, only the sweeper's and a held worker's are repeated. They name no saga. Their
     # all-clear, which has the number 0, is not repeated.
-    has_reminders = params.alert.number and not params.alert.saga
+    has_reminders = params.alert.number and not (params.alert.saga or params.alert.is_digest)
     # The longest interval is a 24th of the limit, so below 24 minutes it would be shorter than the usual minute.
     if not has_reminders and params.limit > timedelta(minutes=24):
         longest = min(params.limit, timedelta(days=1)) / 24

@@ -261,7 +261,7 @@ def slow_repair_finding(seconds: float) -> SweepFinding:
     """Report a failover whose repair has not finished."""
     return SweepFinding(
         key="ledger-repair",
-        what=f"the ledger's database failed over, and its repair has not finished after {format_duration(seconds)}",
+        what=f"the ledger's repair after a failover or a restore has not finished after {format_duration(seconds)}",
         world="sagas are paused; no step is started, undone or settled",
         to_do="look for the repair's error in the workers' logs, or run `rescind restored` to see it",
     )

@@ -120,7 +120,8 @@ class RunHistory(RunEvents):
         ):  # even an application's `order#42`: a repair must miss no step
             raise UnreadableHistoryError(
                 f"The history of workflow {self.workflow_id!r} cannot be decoded: {value.error}. Nothing was repaired. "
-                "Run `rescind restored` with that application's codec or keys, or with --skip-unreadable."
+                "Run `rescind restored` with that application's keys, or name its codec or DataConverter in "
+                "RESCIND_CODEC. --skip-unreadable leaves such workflows unrepaired."
             ) from value.error
         return value
 

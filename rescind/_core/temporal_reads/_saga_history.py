@@ -42,7 +42,7 @@ from rescind._core.protocol._step_facts import parse_origin
 from rescind._core.temporal_reads._call_decoder import decode_input, is_of_step
 from rescind._core.temporal_reads._completed_steps import CompletionEvents
 from rescind._core.temporal_reads._run_events import ActivityEvents, read_parent_saga
-from rescind._core.temporal_reads._workflow_status import describe_owner_workflow
+from rescind._core.temporal_reads._workflow_status import describe_owner_workflow, is_written_by_plugin
 
 _MAX_READ_ATTEMPTS = 3
 
@@ -73,6 +73,7 @@ class _Run(CompletionEvents):
             form. A codec may be too slow to decode the input of each.
         may_have_saga: Whether the run has had an activity that is or may be Rescind's.
         was_stopped: Whether the run was terminated or timed out.
+        has_plugin: Whether the history proves that the worker of a child saga had the plugin.
     """
 
     def __init__(self, namespace: str, workflow_id: str, run_id: str) -> None:
@@ -83,6 +84,7 @@ class _Run(CompletionEvents):
         self.is_ours_by_kind: dict[tuple[str, bool], bool | None] = {}
         self.may_have_saga = False
         self.was_stopped = False
+        self.has_plugin = False
 
 
 class SagaHistory:
@@ -144,6 +146,7 @@ class SagaHistory:
         handle = self._client.get_workflow_handle(run.workflow_id, run_id=run.run_id)
         try:
             async for event in handle.fetch_history_events():
+                run.has_plugin = run.has_plugin or is_written_by_plugin(event)
                 if call := run.add_event(event):
                     await self._read_activity(run, call)
                 else:
@@ -156,7 +159,11 @@ class SagaHistory:
         self.completions += [
             step for step in await run.list_completions(self._client) if step.saga == self._saga
         ]
-        if self._needs_query(run):
+        if not (self._is_root(run) or run.has_plugin or run.steps):
+            self.add_calls(
+                sorted(run.calls)
+            )  # without the plugin, a child saga neither records nor marks a call
+        elif self._needs_query(run):
             await self._add_unmarked_calls(run)
 
     def _needs_query(self, run: _Run) -> bool:

@@ -441,7 +441,7 @@ async def may_have_run_without_plugin(client: Client, workflow_id: str, run_id: 
         while True:
             previous = ""
             async for event in client.get_workflow_handle(workflow_id, run_id=run_id).fetch_history_events():
-                if _is_written_by_plugin(event):
+                if is_written_by_plugin(event):
                     return False
                 if _is_call(event):
                     has_calls = True
@@ -482,7 +482,8 @@ def _is_call(event: HistoryEvent) -> bool:
     return is_local_call or event.event_type in _CALL_EVENTS
 
 
-def _is_written_by_plugin(event: HistoryEvent) -> bool:
+def is_written_by_plugin(event: HistoryEvent) -> bool:
+    """Return whether an event of a child saga's history proves that its worker has the plugin."""
     marker = event.marker_recorded_event_attributes
     if marker.marker_name == PATCH_MARKER:
         payloads = (payload for details in marker.details.values() for payload in details.payloads)

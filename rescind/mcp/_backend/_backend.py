@@ -64,7 +64,11 @@ class Backend:
         try:
             # The MCP client is told of each problem, and when its call waits for approval.
             has_channels = bool(os.environ.get("RESCIND_ALERT_URLS", "").strip())
-            defaults: dict[str, Any] = {"alerts": None if has_channels else (), "approval_alerts": ()}
+            defaults: dict[str, Any] = {
+                "alerts": None if has_channels else (),
+                "approval_alerts": (),
+                "operators": False,
+            }
             options = self._build_client_options(tools, defaults | plugin_options)
             async with asyncio.timeout(_CONNECT_TIMEOUT_SECONDS):
                 return await Client.connect(**options, runtime=_get_runtime())

@@ -81,14 +81,14 @@ select grant_to_workers(variadic array[
     'record_conflict', 'find_later_step', 'conflict_of', 'find_undone_effect', 'list_equal_calls', 'has_neighbour',
     'list_namesakes', 'list_later_steps',
     -- forward.sql
-    'begin', 'remember', 'finish', 'withdraw_attempt',
+    'begin_step', 'begin', 'remember', 'finish', 'withdraw_attempt',
     -- settle.sql
     'fence', 'settle', 'record_lookup_failure',
     -- undo.sql
     'undo_begin', 'record_facts', 'extend_undo', 'undo_finish', 'step_age', 'give_up', 'record_explicit_undo', 'undo_orders',
     'restore_undo_reason',
     -- saga.sql
-    'seal', 'unwind', 'part', 'missing', 'open_unwind', 'report', 'fetch_step',
+    'seal', 'limit_undo', 'unwind', 'part', 'missing', 'open_unwind', 'report', 'fetch_step',
     -- pivot.sql
     'declare_pivot', 'restore_pivot', 'assume_pivot',
     'stop_saga', 'is_undecided', 'find_unfinished_sibling', 'was_left_unfinished',
@@ -122,6 +122,8 @@ select grant_to_workers(variadic array[
     'find_purged', 'database_time', 'export_page',
     -- routes.sql
     'exchange_routes', 'list_live_routes',
+    -- digest.sql
+    'record_notice', 'read_digest', 'close_digest', 'has_kept_write',
     -- metrics.sql
     'read_gauges',
     -- calls.sql

@@ -1,9 +1,12 @@
 -- The version check, the functions that the client adds to its statements, and lookups that protect its calls.
 
 -- The ledger serves the workers of this release and the previous one, so no function that they call may be dropped or
--- change its signature. `OLDEST_SERVED_VERSION` in _old_workers.py repeats `first`.
+-- change its signature. `OLDEST_SERVED_VERSION` in _old_workers.py repeats `first`. Only an upgraded ledger has the
+-- function `begin`, which workers of version 14 need.
 create or replace function serves() returns jsonb language sql stable as $$
-    select jsonb_build_object('first', 14, 'last', max(v.version)) from rescind.installed as v
+    select jsonb_build_object(
+        'first', case when to_regproc('rescind.begin') is null then 15 else 14 end, 'last', max(v.version))
+    from rescind.installed as v
 $$;
 
 -- Apply settings for this transaction only, because a pooler may give the session to another client afterwards.

@@ -1,8 +1,8 @@
 -- Detects and repairs the writes that a restore from backup or a failover lost.
 --
 -- Each namespace has a row in `watermark`, which pauses its sagas in two ways. After a failover, its `timeline` is
--- outdated (or 'forced' by an operator), and `admit_writer` rejects writes until `finish_repair`. After a restore,
--- `behind` is set, and `enter_in_sync` rejects attempts until `finish_repair`.
+-- outdated (see also `is_repair_ordered`), and `admit_writer` rejects writes until `finish_repair`. After a restore that
+-- a sweep notices, `behind` is set, and `enter_in_sync` rejects attempts until `finish_repair`.
 --
 -- A repair calls the `restore_*` functions, which enter a saga with the epoch -1. Each must be repeatable, because
 -- another worker can take over the repair. Their parameter `step` is a `RestoredStep`, and ledger/_restore_calls.py
@@ -26,13 +26,18 @@ exception when others then
     return null;
 end $$;
 
--- Whether the namespace is paused for a repair. It is not while either timeline is unknown, unless an operator forced
--- it.
+-- Whether a watermark's `timeline` demands a repair on any server: an operator has 'forced' one, or a worker has seen
+-- that the ledger was 'restored' to an earlier state.
+create or replace function is_repair_ordered(timeline text) returns boolean language sql immutable as $$
+    select coalesce(timeline in ('forced', 'restored'), false)
+$$;
+
+-- Whether the namespace is paused for a repair. It is not while either timeline is unknown, unless one was ordered.
 create or replace function needs_repair(namespace_id text) returns boolean language plpgsql as $$
 begin
     return exists (
         select from watermark
-        where namespace = namespace_id and (timeline = 'forced' or timeline <> current_timeline()));
+        where namespace = namespace_id and (is_repair_ordered(timeline) or timeline <> current_timeline()));
 end $$;
 
 -- Reject a write between a failover and its repair, with an error that workers retry. Return the epoch
@@ -40,7 +45,7 @@ end $$;
 create or replace function admit_writer(saga_id text, caller_epoch int) returns int language plpgsql as $$
 begin
     if caller_epoch is distinct from -1 and needs_repair(split_part(saga_id, '/', 1)) then
-        raise 'the database has failed over; sagas are paused until a worker has checked the ledger for lost writes'
+        raise 'the database has failed over or was restored; sagas are paused until a worker has checked for lost writes'
             using errcode = '55000';
     end if;
     return nullif(caller_epoch, -1);
@@ -130,6 +135,13 @@ declare
 begin
     insert into watermark (namespace) values (namespace_id) on conflict do nothing;
     insert into saga_task_queue select namespace_id, task_queue where task_queue is not null on conflict do nothing;
+    -- A snapshot or a dump sets the ledger back without a new timeline. A `seen` in the future shows a corrected clock
+    -- instead, and would start one repair after another.
+    if not is_paused then
+        update watermark set timeline = 'restored'
+        where namespace = namespace_id and complete_at < seen and seen <= now() and behind is null;
+        is_paused := found;
+    end if;
     if is_paused then
         perform note_loss(namespace_id, (select complete_at < seen from watermark where namespace = namespace_id));
         update watermark set repairer = worker, lease_until = in_seconds(10), paused_at = coalesce(paused_at, now())
@@ -137,7 +149,7 @@ begin
           and (repairer is null or repairer = worker or lease_until < now());
     else
         update watermark set timeline = coalesce(timeline, current_timeline()), complete_at = now()
-        where namespace = namespace_id and worker is not null and timeline is distinct from 'forced' and behind is null
+        where namespace = namespace_id and worker is not null and not is_repair_ordered(timeline) and behind is null
           and coalesce(complete_at, '-infinity') < now() - interval '10 seconds';
     end if;
     return (
@@ -145,6 +157,7 @@ begin
             'is_paused', is_paused, 'is_repairer', is_paused and coalesce(repairer = worker, false),
             'timeline', current_timeline(), 'complete_at', coalesce(complete_at, now()),
             'paused_seconds', coalesce(extract(epoch from now() - paused_at), 0),
+            'has_lost_writes', has_lost_writes is true or behind is not null,
             'has_due_waiters', has_due_waiters(namespace_id),
             'has_incomplete', exists (  -- a join could scan all effects, even while none is incomplete
                 select from incomplete_effect as i
@@ -214,6 +227,7 @@ begin
     evidence := case
         when stored.behind is not null then 'Temporal has recorded more sweeps than the ledger'
         when stored.timeline = 'forced' then 'an operator has forced a repair'
+        when stored.timeline = 'restored' then 'a worker has seen that the ledger was restored'
         when stored.has_lost_writes then 'a worker has found that the ledger lacks writes'
         when checked_timeline is distinct from current_timeline() then 'the database has just failed over again' end;
     if evidence is null and finish_repair(namespace_id, checked_timeline, who) ->> 'changed' = 'true' then
@@ -527,7 +541,7 @@ begin
         select e.* from effect as e, watermark as w
         where key = any (keys) and state not in ('absent', 'undone', 'resolved') and is_being_repaired(saga_id)
           and w.namespace = split_part(saga_id, '/', 1)
-          and (not is_assumed or behind is not null or has_lost_writes or timeline = 'forced')
+          and (not is_assumed or behind is not null or has_lost_writes or is_repair_ordered(timeline))
         order by key
     loop
         entered := enter(was.saga, -1);
@@ -725,13 +739,13 @@ create or replace function current_repair(namespace_id text) returns text langua
     where namespace = namespace_id and needs_repair(namespace_id)
 $$;
 
--- Which histories a repair must read (`ScanPlan`). `task_queues` is null, which means all, if the repair is forced or
+-- Which histories a repair must read (`ScanPlan`). `task_queues` is null, which means all, if the repair was ordered or
 -- some may not be recorded. That is assumed for a week after the upgrade that began to record them, and after the last
 -- call of a worker that did not.
 create or replace function plan_scan(namespace_id text) returns jsonb language sql as $$
     select jsonb_build_object(
         'repair', current.repair, 'complete_at', coalesce(complete_at, now()),
-        'task_queues', case when timeline <> 'forced' and complete_at - interval '7 days' > greatest(
+        'task_queues', case when not is_repair_ordered(timeline) and complete_at - interval '7 days' > greatest(
                 '-infinity', earlier_release_at,
                 (select min(at) from installed where version >= 6 and exists (select from installed where version < 6)))
             then to_jsonb(array(select name from saga_task_queue where namespace = namespace_id)) end,

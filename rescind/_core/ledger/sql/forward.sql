@@ -1,4 +1,5 @@
--- Functions for the forward activity: `begin` before the call, `remember` during it, `finish` after it.
+-- Functions for the forward activity: `begin` before the call, `remember` during it, `finish` after it. The function for
+-- `begin` is named `begin_step`, because psql takes that word in a dump for the start of a block.
 --
 -- `begin`, `remember` and `finish` each lock the saga's row in their first declaration, read the step in a later one,
 -- and write with `store` (journal.sql). Declarations run in order, so the lock must stay first. The `finish_*` and
@@ -46,6 +47,21 @@ create or replace function undone_by(e effect) returns text language sql immutab
     select e.facts ->> 'undone_by'
 $$;
 
+-- Whether an equal call of the workflow ID is left to an operator. A loop that tries again makes a new step, in this
+-- saga or in another, and nothing could take a second payout back. A stuck step is known to have taken effect, so it
+-- counts only in its own execution, and only unless an explicit key says that this saga is other work.
+create or replace function has_unresolved_equal(saga_id text, request_digest text, other_digests jsonb) returns boolean
+language plpgsql stable as $$
+declare
+    has_explicit_key boolean := coalesce(key_of(saga_id), '+') not like '+%';
+begin
+    return exists (
+        select from effect
+        where stage = 'unresolved' and is_under(saga, workflow_of(saga_id)) and workflow_of(saga) = workflow_of(saga_id)
+          and (digest = request_digest or other_digests ? digest)
+          and (state = 'in_doubt' or (unkeyed_id(saga) = unkeyed_id(saga_id) and not has_explicit_key)));
+end $$;
+
 -- Record an attempt before it makes its call. `place` is the step's position in the saga, `ttl` the seconds in which
 -- the attempt can take effect, and `run` the calling Temporal run. `Ledger.begin` describes the members of `options`.
 --
@@ -64,7 +80,7 @@ $$;
 --     Part 2  `admit_execution` can make the saga the owner of its workflow ID.
 --     Part 3  `find_resource_blocker` changes no row, but holds its latches until the commit.
 --     Part 4  `consume_approval` marks the approval as used, so no refusal may follow it.
-create or replace function begin(
+create or replace function begin_step(
     saga_id text, caller_epoch int, effect_key text, place int[], tool_name text, tool_version int,
     tool_repeat text, request_digest text, request_body jsonb, ttl float8, run text, approval jsonb, options jsonb
 ) returns jsonb language plpgsql as $$
@@ -107,7 +123,7 @@ begin
     -- step has passed this check, and its successors wait for it.
     --
     -- A `blocked` answer from `admit_execution` is kept in `early_answer` until the end of part 3, which it skips. The
-    -- two refusals of this part take precedence over it.
+    -- refusals of this part take precedence over it.
     if is_nothing_outstanding(saga_id) then
         early_answer := case when must_check_isolation then admit_execution(saga_id, isolation ->> 'replaces') end;
         if has_predecessor_in_doubt(saga_id) then
@@ -122,6 +138,12 @@ begin
             and exists (select from unfinished_siblings(saga_id) as s where (standing_pivot(s)).tool = tool_name)
         then
             return rejection('sibling_unfinished', 'saga', old_saga.state);
+        end if;
+    end if;
+
+    if old_step.key is null and options ? 'rejects_equal_call' then
+        if has_unresolved_equal(saga_id, request_digest, options -> 'digests') then
+            return rejection('equal_call_unresolved', 'effect', 'absent');
         end if;
     end if;
 

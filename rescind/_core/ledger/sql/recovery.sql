@@ -141,6 +141,7 @@ create or replace function outline(saga_id text, options jsonb) returns jsonb la
         'state', s.state, 'epoch', s.epoch, 'owner', s.owner, 'part', s.part,
         'since_seal', case when s.state <> 'open' and not options ? 'limit' then since_seal(s.id) end,
         'min_version', coalesce(s.min_version, 0), 'untracked_calls', coalesce(s.report -> 'beside', '[]'),
+        'undo_within', s.labels -> 'undo_within',
         'undo_kind', s.undo_reason -> 'kind', 'pivot', pivot_step(s), 'pivots', coalesce(s.pivots, '{}'),
         'effects', (
             select coalesce(jsonb_agg(jsonb_build_object(

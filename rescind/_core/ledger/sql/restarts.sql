@@ -120,7 +120,9 @@ begin
     return jsonb_build_object('sagas', (
         select coalesce(jsonb_agg(earlier order by started desc), '[]')
         from (
-            (select id as saga, started, state in ('sealed', 'committed') and part = '{}' as completed
+            (select id as saga, started, state in ('sealed', 'committed') and part = '{}' as completed,
+                state = 'committed' and part = '{}' and not exists (
+                    select from effect as e where e.saga = s.id and e.state not in ('applied', 'absent')) as is_whole
              from named_sagas(workflow, saga_key, false) as s
              where is_predecessor(id, saga_id) and exists (
                 select from effect as e
@@ -128,10 +130,10 @@ begin
                     or (e.state in ('applied', 'undoing') and (s.state = 'committed' or not is_no_op(e)))) offset 0)
              limit 10)
             union all
-            select id, started, false from (select * from saga where id = any (waived) offset 0) as s
+            select id, started, false, false from (select * from saga where id = any (waived) offset 0) as s
             where state = 'closed' and is_predecessor(id, saga_id) and has_name(id, workflow, saga_key)
             union all
-            (select id, started, state = 'committed' from named_tombstones(workflow, saga_key, true)
+            (select id, started, state = 'committed', false from named_tombstones(workflow, saga_key, true)
              where is_predecessor(id, saga_id) limit 10)
             order by started desc limit 10) as earlier));
 end $$;

@@ -38,6 +38,12 @@ begin
     return coalesce((select at from journal where saga = s.id and n = s.n), s.started);
 end $$;
 
+-- Whether an ID that starts with the prefix continues its last word or number, as `customer-12` does for `customer-1`.
+-- In this collation, every character outside ASCII counts as a letter.
+create or replace function continues_word(saga_id text, prefix text) returns boolean language sql immutable as $$
+    select (right(prefix, 1) || substr(saga_id, length(prefix) + 1, 1)) collate "C" ~ '^[^[:punct:][:space:]]{2}$'
+$$;
+
 -- One line of an export. With a cutoff, it is null for a tombstone and for a saga that has changed since.
 create or replace function export_line(saga_id text, cutoff timestamptz) returns jsonb language plpgsql stable as $$
 declare
@@ -82,7 +88,8 @@ begin
             order by started, id limit 200
         loop
             after := jsonb_build_array(s.started, s.id);
-            line := case when starts_with(s.id, prefix) then export_line(s.id, cutoff) end;
+            line := case when starts_with(s.id, prefix) and not continues_word(s.id, prefix)
+                then export_line(s.id, cutoff) end;
             continue when line is null;
             lines := lines || line;
             size := size + octet_length(line);
@@ -98,7 +105,7 @@ begin
         if after is null or not starts_with(after, prefix) then
             return jsonb_build_object('lines', lines, 'after', null);
         end if;
-        line := export_line(after, cutoff);
+        line := case when not continues_word(after, prefix) then export_line(after, cutoff) end;
         continue when line is null;
         lines := lines || line;
         size := size + octet_length(line);
@@ -213,6 +220,10 @@ begin
         exit when resume_after is not null and clock_timestamp() > deadline;
         resume_after := jsonb_build_array(s.started, s.id);
         continue when not starts_with(s.id, prefix) or last_change(s) >= cutoff;
+        if continues_word(s.id, prefix) then
+            reasons_to_keep := reasons_to_keep || 'longer name'::text;
+            continue;
+        end if;
         if not dry_run and not is_unfinished(s) then
             -- This leaves `s` null if the saga is locked, or has changed since it was listed.
             select * into s from saga where id = s.id and n = s.n for update skip locked;

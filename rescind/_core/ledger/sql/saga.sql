@@ -62,6 +62,25 @@ begin
         from effect as e where saga = saga_id and state = 'applied' and undone_by(e) is not null));
 end $$;
 
+-- Record for how many seconds after its seal the saga can be undone. A saga without steps has no row, and gets none.
+create or replace function limit_undo(saga_id text, caller_epoch int, seconds float8) returns jsonb
+language plpgsql as $$
+declare
+    entered saga;
+    this saga;
+begin
+    if not exists (select from saga where id = saga_id) then
+        return '{"changed": false}';
+    end if;
+    entered := enter(saga_id, caller_epoch);
+    this := entered;
+    this.labels := coalesce(this.labels, '{}') || jsonb_build_object('undo_within', seconds);
+    if this.labels is distinct from entered.labels then
+        perform store('limit_undo', entered, this, null, null);
+    end if;
+    return jsonb_build_object('changed', this.labels is distinct from entered.labels);
+end $$;
+
 -- The columns of an effect that an unwind needs, without the request and result.
 create or replace function summarize_effect(e effect) returns jsonb language plpgsql stable as $$
 begin

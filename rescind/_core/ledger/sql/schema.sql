@@ -24,6 +24,7 @@
 --     Search               saga_index                                                search.sql
 --     Workers' queues      worker_route                                              routes.sql
 --     Stalled sagas        stall                                                     recovery.sql
+--     Daily digest         notice_case                                               digest.sql
 --     Long waits           waiter, sweep_note                                        waiters.sql
 --     Failover repair      watermark, saga_task_queue, scanned_run, known_attempt,   failover.sql
 --                          incomplete_effect
@@ -61,7 +62,7 @@ create table if not exists saga (
     -- The effect keys of a partial undo in progress. `store` removes a key once its effect is no longer outstanding.
     part     text[]      not null default '{}',
     min_version int,                                  -- the ledger version whose features the saga uses
-    labels   jsonb,                                   -- workflow type and reference: see `dump_labels`
+    labels   jsonb,                                   -- workflow type, reference (`dump_labels`) and `undo_within`
     undo_reason jsonb,                                -- why the saga, or its `part`, is being undone: see undo.sql
     pivots   text[]                                   -- the keys of the calls to its pivot: see pivot_state.sql
 ) with (fillfactor = 70);
@@ -333,6 +334,18 @@ create table if not exists known_attempt (
 
 -- Rebuilt effects that lack the settings of their tool until a worker that has the tool adds them.
 create table if not exists incomplete_effect (key text collate "C" primary key references effect on delete cascade);
+
+-- The sagas that have had a shared notice since its last digest: see digest.sql. The rows are not journaled.
+create table if not exists notice_case (
+    namespace  text collate "C" not null,
+    cause      text collate "C" not null,  -- the notice's key
+    saga       text collate "C" not null,  -- without the namespace
+    task_queue text,
+    finding    jsonb,                      -- the notice's text, which has only names; null if it was sent at once
+    at         timestamptz not null default now()
+);
+create unique index if not exists notice_case_once on notice_case (namespace, hashtextextended(cause || '/' || saga, 0));
+create index if not exists notice_case_age on notice_case (namespace, at);
 
 -- Tombstones ----------------------------------------------------------------------------------------------------------
 

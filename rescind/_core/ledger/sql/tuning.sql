@@ -14,7 +14,7 @@ begin
             'has_predecessor_in_doubt', 'has_lost_shared_effect', 'update_locks', 'index_saga', 'find_sagas',
             'describe_sagas', 'find_undone_effect', 'list_equal_calls', 'is_baseline_stale', 'is_dependent_undoing',
             'is_nothing_outstanding', 'has_active_effects', 'open_unwind', 'part', 'select_effects', 'record_conflict',
-            'request_undo', 'cleared_conflicts', 'begin', 'remember', 'finish', 'fence', 'settle', 'undo_begin',
+            'request_undo', 'cleared_conflicts', 'begin_step', 'remember', 'finish', 'fence', 'settle', 'undo_begin',
             'record_facts', 'undo_finish', 'give_up', 'seal', 'promote', 'report', 'claim', 'outline', 'fetch_step',
             'conflict_of', 'undo_orders', 'extend_undo', 'stored_digests', 'mark_encrypted', 'withdraw_attempt',
             'list_cases', 'describe_cases', 'list_waiting_steps', 'list_forward_steps',

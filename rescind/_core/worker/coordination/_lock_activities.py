@@ -238,7 +238,7 @@ async def _find_earlier_effects(runtime: WorkerRuntime, waiter: _LockWaiter) -> 
     sagas = [strip_namespace(outcome.saga) for outcome in outcomes]
     completed = [strip_namespace(outcome.saga) for outcome in outcomes if outcome.completed]
     if completed or not sagas:
-        return OnceResult(sagas=completed)
+        return OnceResult(sagas=completed, is_whole=any(outcome.is_whole for outcome in outcomes))
     return OnceResult(
         sagas=sagas,
         reason=f"the earlier saga {sagas[0]} with this workflow ID was not fully undone. Nothing was done. Undo its "

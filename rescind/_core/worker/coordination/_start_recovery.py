@@ -14,6 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from enum import Enum, auto
+from typing import Any
 
 from temporalio.client import Client, WorkflowExecutionDescription, WorkflowHandle
 from temporalio.common import WorkflowIDConflictPolicy, WorkflowIDReusePolicy
@@ -122,17 +123,26 @@ async def send_notice(client: Client, notice: Notice | None) -> None:
     if notice is None:
         return
     with suppress(WorkflowAlreadyStartedError):
-        await client.start_workflow(
-            _system_workflows.NOTIFY_WORKFLOW,
-            notice,
-            id=_system_workflows.notice_id(notice),
-            task_queue=_system_workflows.OPERATIONS_QUEUE,
-            id_reuse_policy=WorkflowIDReusePolicy.REJECT_DUPLICATE,
-            start_signal=None if notice.can_grow else _system_workflows.SEND_NOW_SIGNAL,
-            static_summary=truncate_summary(
-                escape_markdown(f"alert about {parse_saga_id(notice.saga).short_name}")
-            ),
+        await start_notice(
+            client, notice, start_signal=None if notice.can_grow else _system_workflows.SEND_NOW_SIGNAL
         )
+
+
+async def start_notice(
+    client: Client, notice: Notice, *, start_signal: str | None
+) -> WorkflowHandle[Any, Any]:
+    """Start a notice's workflow, or raise `WorkflowAlreadyStartedError`. With a signal, a running one is joined."""
+    return await client.start_workflow(
+        _system_workflows.NOTIFY_WORKFLOW,
+        notice,
+        id=_system_workflows.notice_id(notice),
+        task_queue=_system_workflows.OPERATIONS_QUEUE,
+        id_reuse_policy=WorkflowIDReusePolicy.REJECT_DUPLICATE,
+        start_signal=start_signal,
+        static_summary=truncate_summary(
+            escape_markdown(f"alert about {parse_saga_id(notice.saga).short_name}")
+        ),
+    )
 
 
 class RecoveryOutcome(Enum):

@@ -15,7 +15,7 @@ from temporalio import activity
 from temporalio.service import RPCError
 
 from rescind._core.adapters._step_kind import NAMING_OPTIONS, get_step_kind
-from rescind._core.ledger._errors import LedgerError
+from rescind._core.ledger._errors import LedgerError, LedgerUnavailable
 from rescind._core.ledger._recovery import WorkflowEffect
 from rescind._core.ledger._search import SagaSearch
 from rescind._core.protocol._formatting import format_command, quote_text
@@ -25,6 +25,7 @@ from rescind._core.protocol._pivot_advice import Option, format_options
 from rescind._core.protocol._undo_rules import REPEAT_WARNING
 from rescind._core.temporal_reads._workflow_status import describe_workflow_or_none
 from rescind._core.wire._request_log import Doubt
+from rescind._core.worker.coordination._shared_notices import send_shared_notice
 from rescind._core.worker.coordination._start_recovery import send_notice
 from rescind._core.worker.runtime._attempt import get_client
 from rescind._core.worker.runtime._runtime import WorkerRuntime
@@ -92,6 +93,20 @@ async def report_overruled_lookup(runtime: WorkerRuntime, step: StepRef) -> None
         ),
     )
     await _send(runtime, step, text)
+
+
+async def report_undo_of_missing_effect(runtime: WorkerRuntime, step: StepRef) -> None:
+    """Tell operators of a compensation that has succeeded although the lookup no longer found the step's effect."""
+    text = NoticeText(
+        key=f"missing-effect/{step.step}",
+        what=f"the compensation of {step.step} has succeeded, although its lookup no longer found the effect",
+        world="if somebody had already undone the step, such as by a manual refund, it is now undone twice",
+        to_do=(
+            f"{_CHECK_SECOND_UNDO}. To prevent this alert, declare undoes_remainder=True if the compensation undoes "
+            "just what remains, or authoritative_lookup=True if it makes one write and the lookup never lags"
+        ),
+    )
+    await _send_or_resend(runtime, step, text)
 
 
 async def report_skipped_baseline(runtime: WorkerRuntime, step: StepRef) -> None:
@@ -372,14 +387,14 @@ async def report_unreadable_call(runtime: WorkerRuntime, step: StepRef) -> None:
 
 
 async def _send_or_resend(runtime: WorkerRuntime, step: StepRef, text: NoticeText) -> None:
-    """Send an alert, and retry it in the background if Temporal is unavailable.
+    """Send an alert, and retry it in the background if Temporal or the ledger is unavailable.
 
     Failing the attempt instead would repeat a call that has already returned or raised a final error.
     """
     send = partial(_send, runtime, step, text)
     try:
         await send()
-    except RPCError as error:
+    except (RPCError, LedgerUnavailable) as error:
         activity.logger.error(f"an alert is delayed, and is lost if this worker stops ({error}): {text.what}")
         runtime.steps.resend_in_background(step.saga, text.key, send)
 
@@ -405,7 +420,10 @@ async def _send(runtime: WorkerRuntime, step: StepRef, text: NoticeText) -> None
         cause=text,
         is_shared=text.key.startswith(_SHARED_PREFIX),
     )
-    await send_notice(get_client(), notice)
+    if notice.is_shared:
+        await send_shared_notice(get_client(), runtime, notice)
+    else:
+        await send_notice(get_client(), notice)
 
 
 def _describe_unrepeated_undo(step: StepRef) -> NoticeText:

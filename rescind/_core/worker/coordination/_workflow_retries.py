@@ -13,6 +13,7 @@ from temporalio.api.enums.v1 import ContinueAsNewInitiator
 from temporalio.api.history.v1 import WorkflowExecutionStartedEventAttributes
 from temporalio.service import RPCError, RPCStatusCode
 
+from rescind._core.ledger._locks import EarlierOutcome
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.protocol._keys import SagaId, parse_saga_id
 from rescind._core.protocol._locks import OnceResult
@@ -29,7 +30,8 @@ async def check_earlier_attempts(runtime: WorkerRuntime, saga: str) -> OnceResul
         temporalio.service.RPCError: The server is unavailable.
     """
     own = parse_saga_id(saga)
-    states = await _fetch_earlier_states(runtime, saga)
+    earlier = await runtime.ledger.earlier_outcomes(runtime.ledger_saga_id(saga))
+    states = await _fetch_earlier_states(runtime, saga, earlier)
     executions, is_complete = await _list_executions_of_firing(own) if states else (None, True)
     if executions is not None:
         in_firing = {
@@ -45,16 +47,18 @@ async def check_earlier_attempts(runtime: WorkerRuntime, saga: str) -> OnceResul
         states = in_firing
     committed = [name for name, state in states.items() if state is SagaState.COMMITTED]
     if committed or not states:
-        return OnceResult(sagas=committed, is_of_retry=True)
+        is_whole = any(each.is_whole and strip_namespace(each.saga) in committed for each in earlier)
+        return OnceResult(sagas=committed, is_of_retry=True, is_whole=is_whole)
     for name in states:
         await request_recovery(get_client(), runtime, name)
     return OnceResult(sagas=[*states], is_of_retry=True, is_undecided=True)
 
 
-async def _fetch_earlier_states(runtime: WorkerRuntime, saga: str) -> dict[str, SagaState]:
+async def _fetch_earlier_states(
+    runtime: WorkerRuntime, saga: str, earlier: list[EarlierOutcome]
+) -> dict[str, SagaState]:
     """Return the sagas with the same first run and key that have effects, and whose rollback has not begun."""
     first_run_id = parse_saga_id(saga).first_run_id
-    earlier = await runtime.ledger.earlier_outcomes(runtime.ledger_saga_id(saga))
     outcomes = [outcome for outcome in earlier if parse_saga_id(outcome.saga).first_run_id == first_run_id]
     # A purged saga has no row. The row of any other is newer than its outcome, and tells a seal from a commit.
     states = {outcome.saga: SagaState.COMMITTED for outcome in outcomes if outcome.completed}

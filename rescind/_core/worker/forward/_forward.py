@@ -351,6 +351,7 @@ class ForwardAttempt:
                     min_version=5 if needs_version_5 else None,
                     activity_attempt=activity.info().attempt,
                     equal_steps=params.equal_steps,
+                    rejects_equal_call=self._must_reject_equal_call(),
                     waits_on_failure=params.waits_on_failure,
                     isolation=isolation,
                     labels=params.labels,
@@ -359,6 +360,12 @@ class ForwardAttempt:
 
         with _failures.fail_on_takeover():
             return await admit_step(self.runtime, self.tool, params, self._state.request, begin)
+
+    def _must_reject_equal_call(self) -> bool:
+        """Return whether nothing could take this call back, and nobody has allowed a repeat."""
+        if self.tool.allow_repeats or self.params.asked or self.params.is_resumed:
+            return False
+        return not self.tool.is_reversible or self.tool.stands(self._state.request)
 
     def _get_approval(self) -> JsonValue:
         """Return the pre-approval, or the digest of the approval request if one was made."""

@@ -344,6 +344,7 @@ def _add_failure(state: ForwardState, error: Exception, classified: _Classificat
         attempt_number=state.attempt_number,
         is_first=state.is_first_call,
         has_found_nothing=state.sighting.finding is Finding.NOTHING,
+        has_failed_lookup=state.sighting.finding is Finding.FAILED,
         may_be_repeat=_may_be_refused_as_repeat(state, error),
         forbids_repeat=state.forbids_repeat,
         baseline=state.baseline,

@@ -25,7 +25,7 @@ from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._errors import IllegalTransition, LedgerUnavailable
 from rescind._core.ledger._results import EffectAddress, LedgerRefusal, OutstandingEffectRow
 from rescind._core.ledger._views import EffectView
-from rescind._core.own_undo._activities import create_own_undo_activities
+from rescind._core.own_undo._activities import create_own_undo_activities, request_undo
 from rescind._core.protocol._checkpoint import BeginUnwindInput
 from rescind._core.protocol._keys import make_effect_key, parse_saga_id, split_saga_id
 from rescind._core.protocol._payloads import (
@@ -62,6 +62,7 @@ from rescind._core.protocol._saga_activities import (
     CheckChildInput,
     CheckChildResult,
     MarkStuckInput,
+    RequestUndoInput,
 )
 from rescind._core.protocol._states import CLEARED_STATES, OUTSTANDING_STATES, RecordState, SagaState
 from rescind._core.protocol._step_facts import parse_origin
@@ -74,6 +75,7 @@ from rescind._core.temporal_reads._workflow_status import (
     query_untracked_calls,
 )
 from rescind._core.worker.coordination._lock_activities import create_lock_activities
+from rescind._core.worker.coordination._shared_notices import send_shared_notice
 from rescind._core.worker.coordination._start_recovery import retry_cleared_conflicts, send_notice
 from rescind._core.worker.internal._pivot_activities import create_pivot_activities
 from rescind._core.worker.internal._queue_checks import create_queue_checks
@@ -117,7 +119,7 @@ def create_saga_activities(runtime: WorkerRuntime) -> Sequence[Any]:
     @activity.defn(name=SEAL_ACTIVITY_NAME)
     async def seal(params: SealInput) -> list[str]:
         await seal_saga(runtime, params)
-        await _send_notices(*params.shared_notices)
+        await _send_notices(runtime, *params.shared_notices)
         if params.original_run_id:
             await _report_discarded_completions(runtime, params.saga, params.original_run_id)
         return params.table
@@ -127,7 +129,7 @@ def create_saga_activities(runtime: WorkerRuntime) -> Sequence[Any]:
         with fail_on_takeover(IllegalTransition):
             redacted = _redact_errors(params.report)
             await runtime.ledger.report(runtime.ledger_saga_id(params.saga), params.epoch, redacted)
-        await _send_notices(params.notice, *params.shared_notices)
+        await _send_notices(runtime, params.notice, *params.shared_notices)
         await retry_cleared_conflicts(get_client(), runtime, params.saga)
         return params.table
 
@@ -157,9 +159,12 @@ def create_saga_activities(runtime: WorkerRuntime) -> Sequence[Any]:
     )
 
 
-async def _send_notices(*notices: Notice | None) -> None:
+async def _send_notices(runtime: WorkerRuntime, *notices: Notice | None) -> None:
     for notice in notices:
-        await send_notice(get_client(), notice)
+        if notice and notice.is_shared:
+            await send_shared_notice(get_client(), runtime, notice)
+        else:
+            await send_notice(get_client(), notice)
 
 
 async def seal_saga(runtime: WorkerRuntime, params: SealInput) -> None:
@@ -167,6 +172,8 @@ async def seal_saga(runtime: WorkerRuntime, params: SealInput) -> None:
     ledger = runtime.ledger
     saga_id = runtime.ledger_saga_id(params.saga)
     with fail_on_takeover(IllegalTransition):
+        if params.undo_within is not None:  # first, so that no commit lacks it
+            await ledger.limit_undo(saga_id, params.epoch, params.undo_within)
         # There is no digest if an earlier activity has sealed the saga.
         sealed = await ledger.seal(saga_id, params.epoch, params.digest) if params.digest else None
         if isinstance(sealed, LedgerRefusal):
@@ -184,6 +191,8 @@ async def seal_saga(runtime: WorkerRuntime, params: SealInput) -> None:
         await send_notice(get_client(), notice)
     if not params.final:
         return
+    for step in params.undos:  # the workflow repeats each request, and then learns of any refusal
+        await request_undo(runtime, RequestUndoInput(saga=params.saga, step=step))
     state = await ledger.promote(saga_id, keeps_locks=params.keeps_locks)
     if sealed and state in (SagaState.OPEN, None):  # only a lost write reopens a saga
         raise LedgerUnavailable(
@@ -323,7 +332,7 @@ def _create_unwind_activities(runtime: WorkerRuntime) -> Sequence[Any]:
                 )
             await _store_untracked_calls(runtime, params, calls)
         notice = params.notice.model_copy(update={"untracked_calls": calls}) if params.notice else None
-        await _send_notices(notice, *params.shared_notices)
+        await _send_notices(runtime, notice, *params.shared_notices)
         await _record_lost_steps(runtime, params, opened.missing)
         return BeginUnwindResult(
             standing=await _list_outstanding_effects(runtime, params, opened.standing[:size]),
@@ -340,7 +349,7 @@ def _create_unwind_activities(runtime: WorkerRuntime) -> Sequence[Any]:
         """Return a child saga's outstanding steps. If they are requested by page, halve it until it fits a payload."""
         saga_id = runtime.ledger_saga_id(params.saga)
         limit = None if params.below is None else _MAX_CHILD_PAGE
-        await _send_notices(params.notice, *params.shared_notices)
+        await _send_notices(runtime, params.notice, *params.shared_notices)
         while True:
             with fail_on_takeover(IllegalTransition):
                 rows = await runtime.ledger.part(

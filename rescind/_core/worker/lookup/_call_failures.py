@@ -82,6 +82,7 @@ class CallCircumstances:
         attempt_number: The attempt's number in the ledger.
         is_first: No earlier attempt can have taken effect.
         has_found_nothing: The lookup ran before the call, and found no effect.
+        has_failed_lookup: The lookup before the call raised too, so the provider as a whole was down.
         may_be_repeat: The effect may already exist, so the provider may have refused the call only for being a repeat.
         forbids_repeat: The step declares `idempotent=False`.
         baseline: The baseline that this attempt took, if any.
@@ -90,6 +91,7 @@ class CallCircumstances:
     attempt_number: int
     is_first: bool
     has_found_nothing: bool
+    has_failed_lookup: bool
     may_be_repeat: bool
     forbids_repeat: bool
     baseline: Baseline | None
@@ -211,7 +213,7 @@ class CallFailures(FrozenModel):
         may_have_acted = not evidence.nothing_happened
         changes: dict[str, object] = {
             "is_recurring": described.name == self.own_error or 429 in statuses,
-            "is_refused_for_now": is_temporary_refusal(error, evidence),
+            "is_refused_for_now": call.has_failed_lookup or is_temporary_refusal(error, evidence),
             "baseline": None if may_have_acted else (self.baseline or call.baseline),
         }
         if call.forbids_repeat and may_have_acted and described.kind is ErrorKind.CONFLICT:

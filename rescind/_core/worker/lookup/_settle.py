@@ -425,7 +425,7 @@ def _applied_step_result(serialized: SerializedResult, *, recovered: bool) -> St
     if serialized.error:
         reason = serialized.error
     elif serialized.size > MAX_PAYLOAD_BYTES:
-        reason = "its result is too large for Temporal"
+        reason = "its result exceeds Rescind's limit of 1.5 MB"
     result = None if reason else serialized.value
     changed = get_changed_flag(result)
     return StepResult(

@@ -252,14 +252,15 @@ def contract_broken_error(message: str, *, state: RecordState | None) -> Applica
 
 def result_too_large_error(tool: str) -> ApplicationError:
     """Build the failure for an applied step whose result exceeds Temporal's payload limit."""
-    message = f"{tool} took effect, but its result is too large for Temporal; the effect is recorded and will be undone"
+    message = f"{tool} took effect, but its result exceeds Rescind's limit of 1.5 MB, so it will be undone"
     return permanent_error(message, RecordState.APPLIED, type="ResultTooLarge")
 
 
 def read_only_result_too_large_error(tool: str) -> ApplicationError:
     """Build the failure for a read-only result that exceeds Temporal's payload limit."""
     return permanent_error(
-        f"the result of {tool} is too large for Temporal; nothing was changed. Read less data or return a reference",
+        f"the result of {tool} exceeds Rescind's limit of 1.5 MB; nothing was changed. "
+        "Read less data or return a reference",
         RecordState.ABSENT,
         type="ResultTooLarge",
     )

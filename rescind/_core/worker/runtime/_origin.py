@@ -31,6 +31,7 @@ from temporalio.common import HeaderCodecBehavior
 from temporalio.converter import ActivitySerializationContext
 from temporalio.service import RPCError, RPCStatusCode
 
+from rescind._core.adapters._named_steps import is_critical_call
 from rescind._core.adapters._step_kind import get_step_kind, has_no_key_lookup, has_state
 from rescind._core.contract._default_fields import find_default_fields
 from rescind._core.contract._tool import AnyTool
@@ -89,6 +90,7 @@ def build_origin(
             update={"queue": info.task_queue, "quick": tool.quick or info.is_local}
         ),
         risk=tool.risk,
+        has_critical_undo=is_critical_call(get_step_kind(tool).undo_name),
         undo_within=tool.undo_within.total_seconds() if tool.undo_within else None,
         parameters=get_step_kind(tool).list_parameters(),
         may_duplicate=may_duplicate,

@@ -62,6 +62,7 @@ from rescind._core.worker.coordination._step_notices import (
     report_overruled_lookup,
     report_resent_request,
     report_skipped_baseline,
+    report_undo_of_missing_effect,
     report_unguarded_repeat,
     report_unrepeated_undo,
 )
@@ -498,6 +499,7 @@ class Compensation:
         await self._record_was_seen(facts)
         lag = _late_requests.compute_state_lag(self._tool, self._admission, self._stored.returned_at)
         self._calls.state_fresh_at = self._admitted_at + lag
+        was_gone = await self._is_gone_unexplained(facts)
         self._calls.is_unsafe_repeat = facts.stored.unknown_undo is not None and not facts.is_repeat_harmless
         try:
             restoration = await self._calls.compensate(receipt, arguments, self._admission.attempt)
@@ -515,10 +517,23 @@ class Compensation:
         if (resent := self._calls.resent) and not facts.is_repeat_harmless:
             await report_resent_request(self._calls.runtime, self._calls.params, resent, is_undo=True)
             returned = returned.model_copy(update={"resent": resent.names})
+        if was_gone and restoration.grade is not Grade.NOTHING:
+            await report_undo_of_missing_effect(self._calls.runtime, self._calls.params)
         self._stored = self._stored.model_copy(update={"undo": returned})
         # Otherwise the attempt's outcome is recorded next, so this write can be saved.
         if self._needs_verification() or facts.ledger.may_have_duplicate:
             await self._calls.record_fact("undo", returned.model_dump(mode="json"))
+
+    async def _is_gone_unexplained(self, facts: UndoFacts) -> bool:
+        """Return whether somebody else must have removed the effect, so that a compensation may undo it twice."""
+        if self._is_explicit or self._tool.undoes_remainder or not self._is_adapted:
+            return False
+        # A call with an unknown outcome may have had no effect, and an earlier compensation may have removed it.
+        has_own_cause = self._admission.unproven or self._stored.unknown_undo or self._stored.undo
+        if has_own_cause or facts.lookup.finding is not Finding.NOTHING or not self._was_already_gone(facts):
+            return False
+        is_by_key = facts.lookup.before is None
+        return not is_by_key or await self._calls.fetch_call_age() <= TIMINGS.key_lifetime_seconds
 
     def _describe_return(
         self, facts: UndoFacts, restoration: Restoration, identity: str | None
