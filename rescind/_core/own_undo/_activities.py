@@ -84,7 +84,7 @@ def create_own_undo_activities(runtime: WorkerRuntime) -> Sequence[Any]:
 
     @activity.defn(name=specs.REQUEST_UNDO_ACTIVITY.name)
     async def request_undo(params: specs.RequestUndoInput) -> RequestUndoResult:
-        return await request_undo(runtime, params)
+        return await prepare_undo(runtime, params)
 
     return (match_compensation, record_overlapping_call, record_explicit_undo, request_undo)
 
@@ -247,7 +247,7 @@ def _began_from_nothing(step: RecordedStep | None) -> bool:
     return baseline is not None and baseline.lookup == "absent"
 
 
-async def request_undo(runtime: WorkerRuntime, params: specs.RequestUndoInput) -> RequestUndoResult:
+async def prepare_undo(runtime: WorkerRuntime, params: specs.RequestUndoInput) -> RequestUndoResult:
     """Return the outstanding effects under a step's name, or why `Saga.undo` must refuse.
 
     If the saga is sealed or committed, also record the request in the ledger.

@@ -182,3 +182,41 @@ def test_error_keeps_the_ordinary_words_that_a_program_may_read(monkeypatch, set
         monkeypatch.setenv(name, value)
     with is_rescind_activity.set(True):
         assert redact_message(message) == (masked or message)
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "text"),
+    [
+        ("ROUTING_KEY", "payments", "/teams/payments"),
+        ("POSTGRES_PASSWORD", "postgres", "postgresql://db"),
+        ("PARTITION_KEY", "customer_id", "customer_id"),
+        ("JIRA_PROJECT_KEY", "PLATFORM", "PLATFORM-17"),
+        ("TOKEN_ISSUER", "acme.com", "ann@acme.com"),
+        ("PASSWORD_RESET_FROM", "support@acme.com", "support@acme.com"),
+    ],
+)
+def test_plain_setting_stays_readable(
+    monkeypatch: pytest.MonkeyPatch, name: str, value: str, text: str
+) -> None:
+    monkeypatch.setenv(name, value)
+    assert redact_secrets({text: text}) == {text: text}
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("SERVICE_KEY", "hunter2pass"),
+        ("SERVICE_KEY", "kJhGfDsAqWeRtYuIoPzX"),
+        ("SENDGRID_KEY", "SG.ngeVfQFYQlKU0ufo8x5d1A.TwL2iGABf9DHoTf"),
+        ("TOKEN_PROD", "eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiIxIn0.dozjgNryP4J3jVmNHl0w5N"),
+        ("DB_PASSWORD_PROD", "Summer2024!"),
+        ("MAIL_API_KEY", "correct-horse"),
+        ("SMTP_PASS", "admin@acme.com"),
+        ("GITHUB_PAT", "token.acme.com"),
+    ],
+)
+def test_secret_that_resembles_a_plain_setting_is_masked(
+    monkeypatch: pytest.MonkeyPatch, name: str, value: str
+) -> None:
+    monkeypatch.setenv(name, value)
+    assert redact_secrets(f"<{value}>") == f"<[{name}]>"

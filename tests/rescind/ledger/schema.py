@@ -38,9 +38,10 @@ _QUERIES = {
     "trigger": f"""
         select relname || '.' || tgname, row(pg_get_triggerdef(t.oid), tgenabled)
         from {_RELATIONS} join pg_trigger as t on tgrelid = c.oid where not tgisinternal""",
+    # Only an upgraded ledger has `begin`, for the workers of 0.12.0.
     "function": f"""
         select oid::regprocedure, row(pg_get_functiondef(oid), proowner::regrole, {_PRIVILEGES.format("proacl")})
-        from pg_proc where pronamespace = 'rescind'::regnamespace""",
+        from pg_proc where pronamespace = 'rescind'::regnamespace and proname <> 'begin'""",
 }
 
 

@@ -1,6 +1,7 @@
 """How a purge runs. `rules/retention.txt` has the reasons to keep a saga, and what remains of a purged one."""
 
 import asyncio
+import io
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
 
@@ -118,3 +119,17 @@ async def test_only_the_owner_can_purge(ledger: Ledger, server: Server) -> None:
                 with pytest.raises(psycopg.errors.InsufficientPrivilege):
                     connection.execute(statement)
     assert await ledger.show(saga.id)
+
+
+async def test_prefix_spares_ids_that_continue_its_last_word(ledger: Ledger, admin: Ledger) -> None:
+    [first] = create_contenders(ledger, 1, "customer-1/run")
+    namespace = namespace_of(first)
+    names = ("customer-1-order/run", "customer-12/run", "customer-1ä/run")
+    await commit(first, *(Contender(ledger, f"{namespace}/{name}") for name in names))
+    prefix = f"{namespace}/customer-1"
+
+    assert (await admin.export(io.BytesIO(), prefix=prefix)).sagas == 2
+    result = await purge(admin, prefix)
+
+    assert (result.purged, result.kept) == (2, {"longer name": 2})
+    assert {saga.id.split("/")[1] for saga in await ledger.sagas(namespace)} == {"customer-12", "customer-1ä"}

@@ -12,19 +12,23 @@ import httpx
 import pytest
 from psycopg.conninfo import make_conninfo
 from temporalio import activity
+from temporalio.client import Client
+from temporalio.converter import DataConverter
 from temporalio.worker import Worker
 
-from rescind import PluginConfigurationError, Risk, Sensitive, undoable
+from rescind import PluginConfigurationError, RescindPlugin, Risk, Sensitive, undoable
 from rescind._core._timings import TIMINGS
 from rescind._core.ledger import _development
 from rescind._operator._errors import ExitCode, Stopped
 from rescind.cli._app import app as rescind
 from rescind.console import _server
 from rescind.console._config import ConsoleConfig
+from rescind.encryption import KeyRing
 from rescind.ledger import install
 from tests.rescind.adapters.steps.conftest import isolated_declarations  # noqa: F401  (an automatic fixture)
 from tests.rescind.alerts.pager import Pager
 from tests.rescind.encryption.vault import make_keys
+from tests.rescind.namespaces import new_namespace
 from tests.rescind.sagas import eventually
 from tests.support.app import ConnectApp
 from tests.support.commands import invoke
@@ -36,7 +40,7 @@ from tests.support.postgres_cluster import DurablePostgres
 def no_test_helper(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_development, "_active_test_helpers", [])
     monkeypatch.setattr(TIMINGS, "startup_wait_seconds", 60)
-    for name in ("RESCIND_KEYS", "RESCIND_ENCRYPT", "RESCIND_CONSOLE_SESSION_KEY"):
+    for name in ("RESCIND_KEYS", "RESCIND_ENCRYPT", "RESCIND_OPERATORS", "RESCIND_CONSOLE_SESSION_KEY"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("RESCIND_ALERT_URLS", "")
 
@@ -90,6 +94,62 @@ async def test_worker_in_production_needs_a_channel_and_keys(
     client = await connect_app(ledger=production_dsn, operations=False, **options)
     with pytest.raises(PluginConfigurationError, match=remedy) if remedy else nullcontext():
         await start_and_stop(client, declare_sensitive_step() if is_sensitive else plain)
+
+
+@pytest.mark.parametrize(
+    ("options", "is_refused"),
+    [({}, True), ({"encrypt": False}, False), ({"keys": f"digest:{'A' * 43}="}, False)],
+    ids=["unstated", "declined", "with the digest key"],
+)
+async def test_worker_with_a_codec_must_say_whether_the_ledger_is_encrypted(
+    stack_environment: dict[str, str], production_dsn: str, options: dict[str, Any], is_refused: bool
+) -> None:
+    client = await Client.connect(
+        stack_environment["TEMPORAL_ADDRESS"],
+        namespace=await new_namespace(stack_environment["TEMPORAL_ADDRESS"], "codec"),
+        data_converter=DataConverter(payload_codec=KeyRing(make_keys("own"))),
+        plugins=[RescindPlugin(ledger=production_dsn, sweeping=None, operations=False, alerts=[], **options)],
+    )
+    with pytest.raises(PluginConfigurationError, match="RESCIND_ENCRYPT=0") if is_refused else nullcontext():
+        await start_and_stop(client, plain)
+
+
+@pytest.mark.parametrize(
+    ("options", "variable", "is_refused", "has_policy"),
+    [
+        ({}, "", True, False),
+        ({"operators": False}, "", False, False),
+        ({}, "none", False, False),
+        ({}, "operators.toml", False, True),
+        ({"operators": False}, "operators.toml", False, True),
+    ],
+)
+async def test_critical_step_needs_a_policy_or_an_explicit_choice(
+    connect_app: ConnectApp,
+    production_dsn: str,
+    monkeypatch,
+    tmp_path,
+    *,
+    options,
+    variable,
+    is_refused,
+    has_policy,
+) -> None:
+    @activity.defn
+    async def wire(amount: int) -> None:
+        pass
+
+    undoable(wire, undo=None, risk=Risk.CRITICAL, idempotent=True)
+    (tmp_path / "operators.toml").write_text('[people."anna@example.com"]\n')
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("RESCIND_OPERATORS", variable)
+    client = await connect_app(
+        own_namespace="critical", ledger=production_dsn, operations=False, alerts=[], **options
+    )
+    with pytest.raises(PluginConfigurationError, match="operators=False") if is_refused else nullcontext():
+        await start_and_stop(client, wire)
+    [plugin] = client.config()["plugins"]
+    assert bool(plugin._runtime.proof_verifier) is has_policy
 
 
 async def test_later_worker_with_a_sensitive_step_is_refused(

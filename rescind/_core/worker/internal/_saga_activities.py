@@ -25,7 +25,7 @@ from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._errors import IllegalTransition, LedgerUnavailable
 from rescind._core.ledger._results import EffectAddress, LedgerRefusal, OutstandingEffectRow
 from rescind._core.ledger._views import EffectView
-from rescind._core.own_undo._activities import create_own_undo_activities, request_undo
+from rescind._core.own_undo._activities import create_own_undo_activities, prepare_undo
 from rescind._core.protocol._checkpoint import BeginUnwindInput
 from rescind._core.protocol._keys import make_effect_key, parse_saga_id, split_saga_id
 from rescind._core.protocol._payloads import (
@@ -192,7 +192,7 @@ async def seal_saga(runtime: WorkerRuntime, params: SealInput) -> None:
     if not params.final:
         return
     for step in params.undos:  # the workflow repeats each request, and then learns of any refusal
-        await request_undo(runtime, RequestUndoInput(saga=params.saga, step=step))
+        await prepare_undo(runtime, RequestUndoInput(saga=params.saga, step=step))
     state = await ledger.promote(saga_id, keeps_locks=params.keeps_locks)
     if sealed and state in (SagaState.OPEN, None):  # only a lost write reopens a saga
         raise LedgerUnavailable(

@@ -48,6 +48,7 @@ class Cloud:
             undo_args=lambda _, machine: [machine],
             lookup=self.find_by_key if by_key else self.find_by_name,
             lookup_by_key=by_key,
+            creates=not by_key,
             idempotent=True,
             undoes_remainder=True,
         )
