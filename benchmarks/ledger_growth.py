@@ -38,7 +38,7 @@ begin
         path := null;
         locks := null;
     end if;
-    assert rescind.begin(id(name), 0, key(name, n), array[n], 'tool', 1, 'deduplicated', md5(name || n), '{}', 60,
+    assert rescind.begin_step(id(name), 0, key(name, n), array[n], 'tool', 1, 'deduplicated', md5(name || n), '{}', 60,
         'run', null, jsonb_build_object('isolation', jsonb_strip_nulls(jsonb_build_object(
             'detects_conflicts',
             case when not kind ? 'has_id' and (path is not null or kind ? 'is_declared') then true end,

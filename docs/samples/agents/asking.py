@@ -9,8 +9,8 @@ To run the workflow, save it as `assistant.py`, and give the model the tool from
 
 Follow three rules when you adapt this program:
 
-- Never call `interrupt()` in a node that also runs steps. After the answer, LangGraph runs that node again from its
-  start, so a charge in it would be made twice.
+- After the answer, LangGraph runs the node again from its start. A step in it is reused only if its arguments are the
+  same, so do not take them from `uuid4()` or a clock.
 - Keep `"execute_in": "workflow"` for `ask_user`, because an interrupt from an activity gets a different ID on replay.
   Any other tool in the same `ToolNode` then runs in the workflow too, and must do no I/O.
 - Create the checkpointer inside the workflow, so that a replay rebuilds its contents.

@@ -35,6 +35,7 @@ async def announce(
     worker = Worker()
     worker.runtime._resources.is_in_development = is_in_development
     worker.start_workflow, worker.ledger.has_keys = AsyncMock(side_effect=error), has_keys
+    worker.ledger.record_notice = AsyncMock()
     worker.ledger.gates = AsyncMock(
         side_effect=lambda saga, *_, **__: [pending] if saga == pending.saga else []
     )

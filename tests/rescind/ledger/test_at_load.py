@@ -13,7 +13,7 @@ pytestmark = pytest.mark.release
 SAGAS = 2_000
 
 BEGIN_SQL = (
-    "select rescind.begin(%s, 0, %s, %s::int[], 'tool', 1, 'never', 'digest', '{}', 10, 'run', null, %s)"
+    "select rescind.begin_step(%s, 0, %s, %s::int[], 'tool', 1, 'never', 'digest', '{}', 10, 'run', null, %s)"
 )
 FINISH_SQL = "select finish(%s, %s, %s::int[], 1, 'applied', '{}', true, false, 0, null, %s)"
 ROWS_READ_SQL = """

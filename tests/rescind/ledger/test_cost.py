@@ -67,7 +67,7 @@ async def test_every_reader_gets_the_origin_that_was_given(ledger: Ledger, execu
 
 
 STEP_SQL = """
-    select rescind.begin('cost/a/run', 0, %(key)s, '{1}', 't', 1, 'never', 'd', '{}', 30, 'run', null,
+    select rescind.begin_step('cost/a/run', 0, %(key)s, '{1}', 't', 1, 'never', 'd', '{}', 30, 'run', null,
             '{"isolation": {}}'),
         rescind.finish('cost/a/run', %(key)s, '{1}', 1, 'applied', '{}', true, false, 0, null, '{}')"""
 

@@ -127,9 +127,12 @@ async def test_new_worker_says_whether_the_running_ones_can_continue(dsn, releas
         await Ledger(dsn).__aenter__()
 
 
-def test_ledger_serves_the_previous_release_and_no_earlier_one(dsn):
+@pytest.mark.parametrize("is_upgraded", [True, False])
+def test_only_an_upgraded_ledger_serves_the_previous_release(dsn, is_upgraded):
+    if is_upgraded:
+        restore_release(dsn, PREVIOUS_RELEASE)
     install(dsn)
     with psycopg.connect(dsn) as connection:
         [(served,)] = connection.execute("select rescind.serves()")
-    assert served == {"first": OLDEST_SERVED_VERSION, "last": VERSION}
+    assert served == {"first": OLDEST_SERVED_VERSION if is_upgraded else VERSION, "last": VERSION}
     assert [*LEDGER_VERSIONS.items()][-1] == (PREVIOUS_RELEASE, OLDEST_SERVED_VERSION)

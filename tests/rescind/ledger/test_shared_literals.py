@@ -54,6 +54,6 @@ def test_sql_reads_only_members_of_a_journal_entry_that_are_written() -> None:
 
 
 def test_sql_and_workers_agree_on_versions() -> None:
-    assert f"'first', {OLDEST_SERVED_VERSION}," in SCRIPTS["calls.sql"]
+    assert f" else {OLDEST_SERVED_VERSION} end, 'last'" in SCRIPTS["calls.sql"]
     assert f"this.min_version := {_MIN_ENCRYPTED_VERSION};" in SCRIPTS["calls.sql"]
     assert f"coalesce(min_version, 0) < {_MIN_ENCRYPTED_VERSION} " in SCRIPTS["calls.sql"]

@@ -38,7 +38,7 @@ async def test_once_rejects_a_saga_whose_workflow_id_has_completed_one(sagas: Sa
     """A second saga of the same run is rejected too, even while the first one's check is running."""
     once = [catch(saga(["call", name], COMMIT, once=True)) for name in "ab"]
     assert await run(sagas, world, ["gather", *once], id=world.name) == ["SagaRefused"]
-    assert await run(sagas, world, once[1], id=world.name) == ["SagaRefused"]
+    assert await run(sagas, world, once[1], id=world.name) == ["AlreadyCommitted"]
     assert world.log == ["make a"]
 
 

@@ -185,7 +185,13 @@ BEATS, ONCE = {"heartbeat_timeout": HOUR}, {"retry_policy": RetryPolicy(maximum_
     ],
 )
 async def test_remote_failure_speaks_only_for_its_attempt(in_workflow, idempotent, options, error, expected):
-    declaration = {"undo": "unwire", "lookup": "find", "refused": ["Busy"], "rejected": ["Declined"]}
+    declaration = {
+        "undo": "unwire",
+        "lookup": "find",
+        "creates": True,
+        "refused": ["Busy"],
+        "rejected": ["Declined"],
+    }
     undoable_remote(
         "wire", idempotent=idempotent, undo_idempotent=False, max_provider_delay=HOUR / 60, **declaration
     )

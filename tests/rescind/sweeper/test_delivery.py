@@ -21,6 +21,7 @@ async def sweep(params, findings, *, config=CONFIG, has_keys=False, cursor=""):
     """Run the activity, as if its pages had these findings and it stopped at the cursor."""
     ledger = AsyncMock(has_keys=has_keys)
     ledger.compare.return_value, ledger.unattended.return_value = 7, []
+    ledger.read_digest.return_value = Mock(causes=[], is_due=False)
     ledger.watch_timeline.return_value.is_paused = False
     sweeper = Sweeper(Mock(ledger=ledger), Mock(namespace="default"), params, config)
     sweeper.tally.findings, sweeper._sweep_pages = [*findings], AsyncMock(return_value=cursor)

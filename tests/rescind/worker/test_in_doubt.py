@@ -88,7 +88,7 @@ async def test_oversized_result_fails_step_and_is_undone(sagas: Sagas, world: Wo
     handle = await sagas.start(MakeThings.run, Plan(world=world.name, things=["a"]))
     cause = await sagas.failure(handle)
     assert cause.type == "SagaUndone"
-    assert "too large" in cause.message
+    assert "1.5 MB" in cause.message
     assert world.makes == {"a": 1}
     assert world.things == {}
 

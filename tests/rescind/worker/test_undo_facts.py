@@ -118,7 +118,8 @@ DECLARATIONS = {
     ),
     "effect_id": (tool(effect_id=True), {"has_effect_id": True, "states_sharing": True}),
     "a lock": (tool(acts_on=True, lock=True), {"has_effect_id": False, "states_sharing": True}),
-    "independent calls": (undoable(detect_conflicts=False), {"states_sharing": True}),
+    "only a lookup by key": (undoable(lookup_by_key=True), {"states_sharing": False}),
+    "independent calls": (undoable(lookup_by_key=True, detect_conflicts=False), {"states_sharing": True}),
 }
 
 KEYS = {
@@ -281,11 +282,11 @@ SIGHTINGS = {
 SITUATIONS = DECLARATIONS | KEYS | TIMES | RECORDS | SIGHTINGS
 
 
-def test_activity_with_only_a_lookup_has_no_other_fact():
+def test_activity_that_creates_and_has_a_lookup_has_no_other_fact():
     facts = collect(sighting=NOTHING)
     assert replace(facts, ledger=replace(facts.ledger, own_identity=None)) == UndoFacts(
         declared=Declared(),
-        tool=ToolFacts(has_lookup=True, is_adapted=True, names_key=False),
+        tool=ToolFacts(has_lookup=True, is_adapted=True, names_key=False, states_sharing=True),
         stored=StepFacts(),
         ledger=LedgerFacts(had_lookup=True),
         attempt=AttemptFacts(repeat_delay=DEFAULT_DELAY),

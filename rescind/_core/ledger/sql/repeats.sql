@@ -10,7 +10,7 @@
 --     5. recall_decision        A decision that chose an earlier run's path stands.
 --     6. may_call_again         A reset calls the step at which the saga had stopped, without another decision.
 --
--- An answer is a result of `begin` (forward.sql), and null lets the next rule decide. `this` is the saga's row, which
+-- An answer is a result of `begin_step` (forward.sql), and null lets the next rule decide. `this` is the saga's row, which
 -- the caller has locked, and `was` is the stored row of the step or of its approval request. These functions write
 -- nothing. `run` is the calling Temporal run, so a step whose `calling_run` differs was called by an earlier run.
 

@@ -75,11 +75,11 @@ def by_user(args: Any, _result: Any) -> str:
 @pytest.mark.parametrize(
     ("options", "expected"),
     [
-        ({"idempotent": True}, ("Later", Grade.NOTHING)),
+        ({"idempotent": True, "creates": True}, ("Later", Grade.NOTHING)),
         pytest.param(
             {"idempotent": False, "effect_id": by_user}, ("Later", Grade.NOTHING), marks=pytest.mark.ci
         ),
-        ({"idempotent": False}, ("UndoIncomplete", None)),
+        ({"idempotent": False, "creates": True}, ("UndoIncomplete", None)),
     ],
 )
 async def test_membership_that_existed_before_the_call_is_not_removed(app: App, options, expected) -> None:

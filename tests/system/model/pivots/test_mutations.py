@@ -82,7 +82,7 @@ CASES = {
         scenario={"interruption": "terminate", "at_call": 3},
     ),
     "a reset repeats a later step": Case(
-        "begin",
+        "begin_step",
         "    if old_saga.state <> 'open' then",
         """if saga_id ~ %s and place = '{3}' and old_step.state = 'applied' then
             return '{"answer": "go", "attempt": 1, "tries": 1, "ask": false, "proven": true, "before": null}';

@@ -10,7 +10,7 @@ drop function if exists
 do $migration$
 begin
     if exists (select from pg_proc where pronamespace = 'rescind'::regnamespace and proname = 'begin') then
-        create or replace function begin(
+        create or replace function "begin"(
             saga_id text, caller_epoch int, effect_key text, place int[], tool_name text, tool_version int,
             tool_repeat text, request_digest text, request_body jsonb, ttl float8, run text, approval jsonb, options jsonb
         ) returns jsonb language plpgsql as $$
