@@ -52,7 +52,8 @@ def probe(server: Server) -> Iterator[Probe]:
 def begin_in_sql(probe: Probe, name: str, digest: str, isolation: dict[str, object]) -> None:
     options = json.dumps({"isolation": isolation})
     probe.run(
-        f"rescind.begin_step(id('{name}'), 0, key('{name}', 1), '{{1}}', 'tool', 1, 'deduplicated', {digest}, '{{}}', 60,"
+        f"rescind.begin_step(id('{name}'), 0, key('{name}', 1), '{{1}}', 'tool', 1, 'deduplicated', {digest},"
+        " '{}', 60,"
         f" 'run', null, '{options}')"
     )
 
