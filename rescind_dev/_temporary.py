@@ -85,7 +85,7 @@ class TemporaryPostgres:
 def run_temporary_temporal() -> Generator[str]:
     """Run an in-memory Temporal dev server without the Web UI, and yield its address."""
     with tempfile.TemporaryDirectory(prefix="rescind-temporal-") as directory:
-        environment = isolated(os.environ, Path(directory))
+        environment = temporal.TEST_ENVIRONMENT | isolated(os.environ, Path(directory))
         path = temporal.find_program(environment).path
         log = Path(directory, "log")
 
@@ -93,6 +93,7 @@ def run_temporary_temporal() -> Generator[str]:
             port = any_free()
             http_port = any_free([port])
             command = [*_build_dev_server_command(path, port, http_port, environment), "--headless"]
+            command += [f"--dynamic-config-value={setting}" for setting in temporal.TEST_SETTINGS]
             url = f"http://{LOOPBACK}:{http_port}/api/v1/namespaces/default"
             program = Program("temporal", command, port, lambda: ask(url) is not None, environment)
             return temporal.wait_for_banner(program, log)

@@ -31,6 +31,12 @@ PRAGMA = "--sqlite-pragma"
 WRITE_AHEAD = ("journal_mode=wal", "synchronous=1")
 _DURABLE_WRITE_AHEAD = ("journal_mode=wal", "synchronous=2")  # FULL: the log is synced at every commit
 _EAGER_EXECUTION = ("system.enableEagerWorkflowStart=true", "system.enableActivityEagerExecution=true")
+# By default the server fires no timer within a second, so a test's backoff of 50 ms takes a whole one.
+PROMPT_TIMERS = 'history.timerProcessorMaxTimeShift="10ms"'
+TEST_SETTINGS = (PROMPT_TIMERS, *ONE_PARTITION, *_EAGER_EXECUTION)
+# A test's server shares the cores, so Go's idle threads and frequent collections only take time from others. Without
+# the soft limit, that setting lets a server grow to 3 GB.
+TEST_ENVIRONMENT = {"GOMAXPROCS": "1", "GOGC": "400", "GOMEMLIMIT": "1GiB"}
 # Otherwise a web page could read the HTTP API under a name of its own that resolves to the loopback address.
 _LOOPBACK_HOST_ONLY = f'frontend.httpAllowedHosts=["{LOOPBACK}:*"]'
 

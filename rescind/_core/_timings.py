@@ -42,6 +42,12 @@ class Timings:
     outage_log_seconds: float = 30.0
     """The interval between the log lines of one outage, whether of the ledger, Temporal or a lookup."""
 
+    # The event loop
+    loop_sample_seconds: float = 0.5
+    """How often a worker measures its event loop's lag, and how often an internal activity then heartbeats."""
+    min_loop_lag_seconds: float = 0.3
+    """How late the loop must run to count as blocked. The fixed limits suffice below that."""
+
     # A worker's startup
     startup_wait_seconds: float = 2.0
     """How long a worker waits for a startup task that does not respond. The task continues in the background."""

@@ -50,7 +50,7 @@ class ResumeTarget:
 async def list_resume_targets(
     server: Server, ledger: Ledger, namespace_id: str, tool: str
 ) -> list[ResumeTarget]:
-    """Return a tool's steps that wait past a pivot, oldest saga first."""
+    """Return a tool's steps that wait after a failure, oldest saga first."""
     steps = await ForwardSagas(ledger).list_waiting_steps(namespace_id, tool)
     ids = [*dict.fromkeys(step.saga for step in steps)]
     slots = asyncio.Semaphore(DEFAULT_CONCURRENCY)

@@ -42,7 +42,7 @@ CaseKind: TypeAlias = Literal[
 _NAMES_TIMEOUT_SECONDS = 3.0
 
 _LABELS: dict[CaseKind, str] = {
-    "failed": "failed past the pivot",
+    "failed": "failed",
     "stuck": "undo stuck",
     "no_undo": GUIDANCE[Case.NO_UNDO].label,
     "in_doubt": GUIDANCE[Case.IN_DOUBT].label,

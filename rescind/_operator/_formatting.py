@@ -59,12 +59,24 @@ def format_headline(report: SagaReport) -> str:
     status = report.status.describe(report.grades)
     meaning = _explain_status(report)
     # Otherwise "needs a person (residue)" reads as if the residue were the reason.
-    if report.status is SagaStatus.NEEDS_A_PERSON and not report.pivot:
+    if report.status is SagaStatus.NEEDS_A_PERSON and not (report.pivot or waits_before_undo(report)):
         notes = " and ".join(note for grade, note in _GRADE_NOTES.items() if grade in report.grades)
         meaning += f", because a step is unresolved; separately, {notes}" if notes else ""
     if steps := ", ".join(step.step for step in report.steps if step.is_contradicted):
         meaning = "; ".join(filter(None, (meaning, f"the lookup disagreed with the confirmation of {steps}")))
     return f"{status}: {meaning}" if meaning else status
+
+
+def waits_before_undo(report: SagaReport) -> bool:
+    """Return whether the saga needs an operator although it has neither passed a pivot nor left a step unresolved."""
+    has_other_need = report.pivot or any(
+        step.state.is_unresolved or step.is_disputed for step in report.steps
+    )
+    return (
+        report.status is SagaStatus.NEEDS_A_PERSON
+        and report.outcome is Outcome.RUNNING
+        and not has_other_need
+    )
 
 
 def _explain_status(report: SagaReport) -> str:
@@ -73,6 +85,8 @@ def _explain_status(report: SagaReport) -> str:
         case _ if report.pivot:
             is_unfinished = report.status is SagaStatus.STALLED and report.outcome is Outcome.INCOMPLETE
             return f"{'UNFINISHED ' if is_unfinished else ''}{format_past_pivot(report.pivot)}"
+        case _ if waits_before_undo(report):
+            return "a step has failed, and the saga waits before it rolls back"
         case SagaStatus.DONE if RecordState.UNDONE in states:
             return "committed; some calls on the way failed or were rolled back"
         case SagaStatus.DONE if RecordState.ABSENT in states:

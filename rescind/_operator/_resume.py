@@ -131,6 +131,15 @@ class ResumePreview:
     changes: dict[str, ChangedCall] = field(default_factory=dict[str, ChangedCall])
 
 
+_NOT_RESUMABLE = ResumePreview(
+    [],
+    refusal=(
+        "Only a saga that is open past its pivot, or whose workflow waits after a failed step, can be resumed, and "
+        "this is neither. Nothing was changed. `show` says what it needs, and whether `keep` or `undo` applies."
+    ),
+)
+
+
 async def preview_resume(server: Server, ledger: Ledger, saga: str, only: str | None = None) -> ResumePreview:
     """Find out how the saga with this ledger ID can go forward.
 
@@ -140,14 +149,8 @@ async def preview_resume(server: Server, ledger: Ledger, saga: str, only: str | 
     view = await ledger.outline(saga, keys=[])
     if view and view.state in ("sealed", "committed"):
         return ResumePreview(["The saga has committed, so there is nothing to resume."])
-    if not (view and view.pivot):
-        return ResumePreview(
-            [],
-            refusal=(
-                "Only a saga that is open past its pivot can be resumed, and this one is not. Nothing was "
-                "changed. `show` says what it needs, and whether `keep` or `undo` applies."
-            ),
-        )
+    if not (view and (view.pivot or await ForwardSagas(ledger).list_steps(saga))):
+        return _NOT_RESUMABLE
     try:
         owner = await describe_owner_workflow(server.client, strip_namespace(saga))
         if owner.task_queue and "workflow" in await recheck_unpolled_task_types(
@@ -164,7 +167,9 @@ async def preview_resume(server: Server, ledger: Ledger, saga: str, only: str | 
             ExitCode.UNREACHABLE,
         ) from None
     if owner.state == "running" and not await _has_stopped(ledger, saga):
-        preview = await _preview_calls(server, ledger, saga, only)
+        preview = await _preview_calls(server, ledger, saga, only, is_past_pivot=bool(view.pivot))
+    elif not view.pivot:  # its workflow has ended during the wait, so the saga rolls back
+        return _NOT_RESUMABLE
     else:
         request = ResumeSagaInput(
             saga=strip_namespace(saga), task_queue=owner.task_queue, keeps_input=bool(only)
@@ -231,7 +236,9 @@ async def _has_stopped(ledger: Ledger, saga: str) -> bool:
     return bool((case := await ledger.open_effects(saga, 1)) and case.has_stopped)
 
 
-async def _preview_calls(server: Server, ledger: Ledger, saga: str, only: str | None) -> ResumePreview:
+async def _preview_calls(
+    server: Server, ledger: Ledger, saga: str, only: str | None, *, is_past_pivot: bool
+) -> ResumePreview:
     requests = await _list_failed_requests(ledger, saga)
     changed = await list_changed_calls(server, ledger, saga)
     preview = ResumePreview([], changes=changed)
@@ -261,7 +268,7 @@ async def _preview_calls(server: Server, ledger: Ledger, saga: str, only: str | 
             )
             preview.lines.extend([f"WARNING: {step.concern}{undo}."] if step.concern else [])
             has_risk |= step.progress == "was_held"
-        elif step.concern and (request or step.progress in ("held", "in_doubt", "pending")):
+        elif is_past_pivot and step.concern and (request or step.progress in ("held", "in_doubt", "pending")):
             obstacles.append(step.concern)
     if not preview.actions:
         if obstacles:
@@ -270,10 +277,11 @@ async def _preview_calls(server: Server, ledger: Ledger, saga: str, only: str | 
             ["The workflow is running, and waits for no failed step, so there is nothing to resume."]
         )
     preview.lines.extend(f"Not called: {each}." for each in obstacles)
-    preview.lines.append(
-        "The workflow then continues. If you did the work manually, run `confirm` instead. If the workflow has "
-        "read wrong data since its last applied step, correct the data, `reject` the step, and then resume."
+    alternatives = (
+        " If you did the work manually, run `confirm` instead. If the workflow has read wrong data since its last "
+        "applied step, correct the data, `reject` the step, and then resume."
     )
+    preview.lines.append(f"The workflow then continues.{alternatives if is_past_pivot else ''}")
     return replace(preview, has_risk=has_risk)
 
 

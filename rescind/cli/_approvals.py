@@ -117,7 +117,7 @@ def add_approval_commands(
         key: KeyOption = None,
         as_json: JsonOption = False,
     ) -> None:
-        """Approve a waiting step, or repeat one that failed after the pivot.
+        """Approve a waiting step, or repeat a failed step that waits.
 
         If you did a failed step's work manually, run `confirm` instead: this command
         would do it again.
@@ -139,7 +139,7 @@ def add_approval_commands(
         key: KeyOption = None,
         as_json: JsonOption = False,
     ) -> None:
-        """Refuse a step's approval, or give up on a step that failed after the pivot.
+        """Refuse a step's approval, or give up on a failed step that waits.
 
         The step fails with an error that the workflow can handle. If the workflow
         does not handle it, a saga that has not reached its pivot rolls back.
@@ -161,7 +161,7 @@ async def _print_pending_approvals(dsn: str | None, limit: int, command: str, *,
     pending = [request for request in requests if not request.has_failed]
     if len(pending) < len(requests):
         unresolved = format_command(command, "unresolved")
-        typer.echo(f"Steps that failed past their saga's pivot are listed by: {unresolved}", err=True)
+        typer.echo(f"Failed steps that wait for a decision are listed by: {unresolved}", err=True)
     if as_json:
         typer.echo(json.dumps([_approval_to_json(approval) for approval in pending], indent=2))
         return

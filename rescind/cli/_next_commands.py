@@ -90,7 +90,7 @@ def _describe_cases(excerpt: SagaExcerpt, verb: Action | None, command: str) -> 
         for effect in saga.effects:
             advice = advise_on_step(saga, effect, command)
             lines.append(f"{get_step_name(saga, effect)} ({advice.cause}): {advice.text}")
-            if not effect.goes_forward:
+            if not effect.has_options:
                 lines += [f"  {line}" for line in suggest_commands(saga, effect, command, preferred=verb)]
     if excerpt.stall:
         lines.append(f"Next action: {excerpt.stall.action}")

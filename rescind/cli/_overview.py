@@ -29,8 +29,8 @@ _SUMMARIES = {
     },
     HelpPanel.APPROVE: {
         "approvals": "List the steps that are waiting for approval.",
-        "approve": "Approve a waiting step, or repeat one that failed after the pivot.",
-        "reject": "Refuse a step's approval, or give up on a step that failed after the pivot.",
+        "approve": "Approve a waiting step, or repeat a failed step that waits.",
+        "reject": "Refuse a step's approval, or give up on a failed step that waits.",
     },
     HelpPanel.RECOVER: {
         "undo": "Preview and undo all or part of a completed saga.",
@@ -42,7 +42,7 @@ _SUMMARIES = {
         "absent": "Record that a step whose outcome was unknown had no effect.",
         "hold": "Stop a step's retries, so that they do not repeat what you do manually.",
         "reopen": "Withdraw a mistaken resolve, waive or absent, so that the step is unresolved again.",
-        "resume": "Continue a saga that failed or was stopped after its pivot.",
+        "resume": "Continue a saga that waits after a failure, or stopped after its pivot.",
         "keep": "Stop a running or unfinished saga and keep its effects.",
     },
     HelpPanel.MAINTAIN: {

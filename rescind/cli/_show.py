@@ -276,7 +276,7 @@ def _print_details(details: _SagaDetails, command: str) -> None:
     report = build_report_from_ledger(view)
     console.print(render_report(report, remarks, unresolved, command), crop=False)
     if unresolved:
-        for effect in (each for each in unresolved.effects if not each.goes_forward):
+        for effect in (each for each in unresolved.effects if not each.has_options):
             console.print(Text(f"\nCommands for {quote_text(get_step_name(unresolved, effect))}:"))
             console.print(render_commands(unresolved, effect, command), soft_wrap=True)
     notices = [format_pending_approval(approval, command) for approval in details.approvals]

@@ -16,7 +16,7 @@ from rescind._core.ledger._report import build_report_from_ledger, strip_namespa
 from rescind._core.ledger._views import SagaView
 from rescind._core.protocol._operator_input import returns_nothing
 from rescind._core.protocol._report import StepReport
-from rescind._core.protocol._states import RecordState
+from rescind._core.protocol._states import RecordState, SagaState
 from rescind._core.reconciliation._payloads import parse_operator_action
 from rescind._core.temporal_reads._namespace import fetch_namespace_id
 from rescind._operator._connection import Server, ServerConnector
@@ -210,7 +210,12 @@ async def _require_decidable_step(
             raise build_decision_rpc_error(server, error) from None
         unresolved = (
             await ledger.open_effects(view.id, with_disputed=True)
-            if view and (view.pivot or any(effect.is_unrepeated for effect in view.effects))
+            if view
+            and (
+                view.state is SagaState.OPEN
+                or view.pivot
+                or any(effect.is_unrepeated for effect in view.effects)
+            )
             else None
         )
     if view is None:
@@ -229,7 +234,9 @@ async def _require_decidable_step(
     problem = f"The saga has no step {step!r}"
     advice = ""
     if verb is Action.RETRY and step in listed and listed[step].has_failed:
-        problem = f"{step} has failed past the pivot, and retry repeats only undos and lookups"
+        problem = f"{step} has failed, and retry repeats only undos and lookups"
+    elif step in listed and listed[step].has_failed and not listed[step].goes_forward:
+        problem = f"{step} waits before the saga's rollback, which would pass any manual work, so {verb} does not apply"
     elif target := next((report for report in steps if report.step == step), None):
         key = f"{strip_namespace(view.id)}/{step}"
         # A step that was never approved has no effect in the ledger.

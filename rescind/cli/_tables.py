@@ -216,7 +216,9 @@ def render_report(
         parts += [
             Text(""),
             Text(
-                "Waiting for an operator:" if report.pivot else "Still applied, or outcome unknown:",
+                "Waiting for an operator:"
+                if report.pivot or causes
+                else "Still applied, or outcome unknown:",
                 "bold red",
             ),
         ]
@@ -241,7 +243,7 @@ def render_report(
 
 
 def render_options(saga: OpenSaga, effect: OpenEffect, command: str) -> RenderableType:
-    """Render the ways to proceed with a step past the pivot. Print them with `crop=False`."""
+    """Render the ways to proceed with a step that `has_options`. Print them with `crop=False`."""
     parts: list[RenderableType] = []
     for option in advise_on_step(saga, effect, command).options:
         parts += [

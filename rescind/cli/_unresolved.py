@@ -176,7 +176,7 @@ class _Listing:
             ]
             console.print(Facts([*facts, ("action", advice.action)]))
             console.print(render_options(saga, effect, command))
-            if not effect.goes_forward:
+            if not effect.has_options:
                 console.print(render_commands(saga, effect, command))
         if saga.total > len(saga.effects):
             console.print(f"  and {saga.total - len(saga.effects)} more")

@@ -242,7 +242,7 @@ class UnresolvedCase:
 
     def list_commands(self, command: str) -> list[str]:
         """Return the commands that make the suggested decisions."""
-        if self.effect.goes_forward:
+        if self.effect.has_options:
             return advise_on_step(self.saga, self.effect, command).text.split("\n")[1:]
         return suggest_commands(self.saga, self.effect, command)
 

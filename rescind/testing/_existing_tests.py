@@ -37,7 +37,7 @@ from rescind._core.worker.runtime._application_calls import WrapperInterceptor
 from rescind._temporal_compat import get_activity_name
 from rescind.evidence import Evidence, Refused
 from rescind.evidence._classification import MockEvidence
-from rescind.testing.saga._interceptor import FaultInterceptor
+from rescind.testing.saga._interceptor import FaultInterceptor, end_wait_before_undo
 
 
 @contextmanager
@@ -205,4 +205,5 @@ class _TestActivityInbound(WrapperInterceptor):
     async def intercept(self, call: ExecuteActivityInput) -> Any:
         # Two tests on one server whose fakes both return "payment-1" must not share that payment, or its lock.
         resource_scope.set(os.environ.get("PYTEST_CURRENT_TEST", "").rpartition(" ")[0])
+        end_wait_before_undo(call)
         return await self.proceed(call)

@@ -36,16 +36,15 @@ def format_alert_action(saga: str, status: ReconciliationStatus, step: Unresolve
     """Return what to do about a step, with each command for this saga on a line of its own."""
     case = _classify_with_tool(step)
     guidance = get_guidance(step, case)
-    options = (
-        _list_forward_options(saga, status, step)
-        if step.goes_forward
-        else _list_undo_options(saga, step, guidance)
-    )
+    if step.goes_forward:
+        options = _list_forward_options(saga, status, step)
+    else:
+        options = list_step_options(saga, status, step.step, step) or _list_undo_options(saga, step, guidance)
     text = format_options(_choose_lead(step, case, guidance), options)
     if command := _format_bulk_command(status, step, guidance, options):
         text += f"\nFor all such steps: `{command}`"
     text = format_options(text, [offer_show("Other choices" if options else "Details", saga)])
-    return f"{text}\n{FAILED_STEP_ADVICE}." if guidance.bulk_verb == "resume" else text
+    return f"{text}\n{FAILED_STEP_ADVICE}." if step.goes_forward and guidance.bulk_verb == "resume" else text
 
 
 def _classify_with_tool(step: UnresolvedStep) -> Case:

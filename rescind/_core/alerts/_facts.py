@@ -11,6 +11,7 @@ from rescind._core.alerts._models import Alert, SweepFinding
 from rescind._core.ledger._errors import LedgerError
 from rescind._core.ledger._report import build_report_from_ledger, strip_namespace
 from rescind._core.ledger._search import SagaSearch
+from rescind._core.protocol._states import SagaState
 from rescind._core.resume._closed_run import describe_stop
 from rescind._core.temporal_reads._workflow_status import describe_owner_workflow
 from rescind._core.worker.runtime._attempt import get_client
@@ -43,7 +44,7 @@ async def _read_saga(runtime: WorkerRuntime, saga: str, fields: dict[str, Any]) 
         for labeled in await SagaSearch(ledger).describe([view.id]):
             if labeled.reference:
                 fields["reference"] = labeled.reference
-        requests = await ledger.gates(view.id) if view.pivot else ()
+        requests = await ledger.gates(view.id) if view.state is SagaState.OPEN else ()
         fields["expires_at"] = min((each.until for each in requests if each.saga == view.id), default=None)
     owner = await describe_owner_workflow(client, saga)
     if owner.run and owner.status_text == "terminated":

@@ -100,6 +100,7 @@ APPROVAL_REASON_FIELD = "needs approval because"
 FORBIDDEN_REASON = "the operator policy forbids pre-approval of this tool"
 
 FAILURE_REASON = "the step has failed past the saga's point of no return"
+FAILURE_BEFORE_UNDO_REASON = "the step has failed, and the saga waits before it rolls back"
 """Added to a failed step's request, so that an approval of the step itself does not count."""
 
 ALL_STEPS = "all of it"

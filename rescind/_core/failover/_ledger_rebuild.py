@@ -185,10 +185,8 @@ class LedgerRebuilder:
         """
         saga = self._address(activity).saga
         if activity.has_type(_saga_activities.SEAL_ACTIVITY):
-            seal = activity.read_input(
-                _saga_activities.SEAL_ACTIVITY
-            )  # a local seal has none, and is never final
-            state = SagaState.COMMITTED if seal and seal.final else SagaState.SEALED
+            seal = activity.read_input(_saga_activities.SEAL_ACTIVITY)  # a local seal has none
+            state = SagaState.COMMITTED if activity.is_final_seal else SagaState.SEALED
             was_missing = await self._ledger.restore_saga(saga, state)
             if seal and seal.undo_within is not None:
                 await self._ledger.limit_undo(saga, REPAIR_EPOCH, seal.undo_within)

@@ -39,7 +39,7 @@ _CONCERNS: dict[Progress, str] = {
 
 @dataclass(frozen=True, slots=True)
 class StepProgress:
-    """The pivot or a later step of a saga.
+    """A step from the pivot on, or from the first that has waited before the saga's rollback.
 
     Attributes:
         saga: The saga's ledger ID.
@@ -76,7 +76,7 @@ class ForwardSagas:
         self._call = ledger._call_for_value  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]  # (same package)
 
     async def list_steps(self, saga: str) -> list[StepProgress]:
-        """Return the pivot and the later steps, or none unless the saga is open and past its pivot."""
+        """Return those steps, or none unless the saga is open and is past its pivot or has had such a wait."""
         return await self._call(list[StepProgress], "list_forward_steps", saga)
 
     async def list_waiting_steps(self, namespace_id: str, tool: str) -> list[StepProgress]:

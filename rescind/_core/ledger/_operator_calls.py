@@ -62,7 +62,8 @@ class OpenEffect:
         is_reopened: An operator has withdrawn a decision and not yet made another, whatever `how` says.
         is_handed_over: A repair reopened the effect, because it could not replay the step's history.
         goes_forward: The saga is past its pivot, so nothing undoes the step.
-        has_failed: The step has failed past the pivot, and is absent or partly applied.
+        has_failed: The step has failed past the pivot, and is absent or partly applied. Unless it `goes_forward`, it
+            is absent instead, and waits before the saga's rollback.
         is_pending: That failed step's lookup is still being repeated.
         waits_for_pivot: In a rollback, the undo of this earlier step waits while the pivot may still have an effect.
         can_hold_forward: An operator can hold the step in order to do its work.
@@ -108,6 +109,11 @@ class OpenEffect:
     def guidance(self) -> Guidance:
         """What the commands and the console say about the effect."""
         return RETRY_IN_PROGRESS if self.is_being_retried else get_guidance(self)
+
+    @property
+    def has_options(self) -> bool:
+        """Whether its decisions depend on its saga, so that its advice lists them instead of its guidance."""
+        return self.goes_forward or self.has_failed
 
     @property
     def remains(self) -> Remains:
@@ -193,6 +199,7 @@ class ApprovalMethods(LedgerConnection):
         labels: SagaLabels | None = None,
         tool: str | None = None,
         has_failed: bool = False,
+        is_before_undo: bool = False,
     ) -> GateAnswer | LedgerRefusal:
         """Record an approval request for a step. Repeating the same request returns its current status.
 
@@ -205,13 +212,15 @@ class ApprovalMethods(LedgerConnection):
             shown: The details to show to approvers.
             labels: What operators find the saga by, if it has no step yet.
             tool: The step's tool, by which operators find the saga too.
-            has_failed: Whether the step has failed after the pivot, so that the request is to call it again.
+            has_failed: Whether the step has failed, so that the request is to call it again.
+            is_before_undo: Whether the saga can still roll back, so that it needs no pivot for that request.
         """
         options = JsonDocument(
             {
                 "labels": dump_labels(labels, self._encryption),
                 "tool": tool,
                 "failed_at": [*at.seq] if has_failed else None,
+                "is_before_undo": is_before_undo,
             },
             encrypt=[ENCRYPTED_LABEL],
         )

@@ -26,10 +26,12 @@ class Ticket:
         waited: The seconds that the first statement waited for its connection, once it has had one. The pool
             sets it, and treats the attempt's statements as new work for as long as it is None.
             `worker/forward/_forward.py` adds it to the deadline of the step's call.
+        patience: The factor for the pool's time limits. See `_loop_lag.py`.
     """
 
     max_wait: float | None = None
     waited: float | None = None
+    patience: int = 1
 
 
 current_ticket: ContextVar[Ticket | None] = ContextVar("rescind_ticket", default=None)
@@ -38,6 +40,12 @@ current_ticket: ContextVar[Ticket | None] = ContextVar("rescind_ticket", default
 `admit_attempt` replaces the ticket with one that has `max_wait`. A statement without a ticket, such as a worker's proof
 of presence, counts as work that has started.
 """
+
+
+def get_patience() -> int:
+    """Return the factor for the time limits of the current attempt."""
+    ticket = current_ticket.get()
+    return ticket.patience if ticket else 1
 
 
 class LedgerBusy(LedgerUnavailable):

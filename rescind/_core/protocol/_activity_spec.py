@@ -12,6 +12,12 @@ _MAX_SUMMARY_CHARS = 200
 _MAX_SUMMARY_BYTES = 360
 """The server limits a summary payload to 400 bytes, including its encoding metadata."""
 
+BOOKKEEPING_TIMEOUT = timedelta(seconds=10)
+"""The time for an attempt of most internal activities, and so how soon a killed worker is noticed."""
+
+MAX_BOOKKEEPING_TIMEOUT = timedelta(minutes=2)
+"""The time to which that can grow on a worker whose event loop is blocked. See `_loop_lag.py`."""
+
 _UNLIMITED_RETRY_POLICY = RetryPolicy(
     initial_interval=timedelta(milliseconds=200), maximum_interval=timedelta(seconds=10)
 )
@@ -51,7 +57,7 @@ class ActivitySpec[InputT, ResultT]:
         input_type: type[InputT],
         result_type: type[ResultT] | None,
         *,
-        start_to_close: timedelta = timedelta(seconds=10),
+        start_to_close: timedelta = BOOKKEEPING_TIMEOUT,
         retry_policy: RetryPolicy = _UNLIMITED_RETRY_POLICY,
         heartbeats: bool = False,
         wait_for_cancellation: bool = True,

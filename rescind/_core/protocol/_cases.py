@@ -38,6 +38,7 @@ class Case(Enum):
         INCOMPLETE: The step has failed, and part of its work is done.
         PENDING: Part of its work is done, and its lookup is still being repeated.
         FORWARD_IN_DOUBT: Its outcome is unknown.
+        WAITS_BEFORE_UNDO: The step has failed without an effect, and the saga rolls back unless it is called again.
         UNREPEATED: The effect is gone, but the compensation never returned and may have stopped halfway.
         HELD_BACK: The undo waits, because the saga's pivot may still have an effect.
         UNANSWERED: The undo was given up after a call that may have worked.
@@ -55,6 +56,7 @@ class Case(Enum):
     INCOMPLETE = auto()
     PENDING = auto()
     FORWARD_IN_DOUBT = auto()
+    WAITS_BEFORE_UNDO = auto()
     UNREPEATED = auto()
     HELD_BACK = auto()
     UNANSWERED = auto()
@@ -133,6 +135,8 @@ def may_be_undone_already(step: CaseFacts) -> bool:
 
 
 def _classify_failure(step: CaseFacts) -> Case:
+    if not step.goes_forward:
+        return Case.WAITS_BEFORE_UNDO
     if step.is_pending:
         return Case.PENDING
     return Case.FAILED if step.state is RecordState.ABSENT else Case.INCOMPLETE

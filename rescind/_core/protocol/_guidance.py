@@ -7,7 +7,8 @@
 3. An operator has withdrawn a decision, so no bulk command should make the next one.
 4. The step's result is from an operator, who can still correct it.
 
-A step past a pivot has no `decisions` and `offers` here, because they depend on its saga. See `_pivot_advice.py`.
+A failed step, and any other past a pivot, has no `decisions` and `offers` here, because they depend on its saga. See
+`_pivot_advice.py`.
 """
 
 from collections.abc import Mapping
@@ -106,6 +107,14 @@ GUIDANCE: Mapping[Case, Guidance] = {
         advice=f"{_IS_PAST_PIVOT} waits for you: check with the provider whether this step took effect.",
         alert_lead=f"{_CHECK_OUTCOME}.",
         bulk_verb="retry",
+    ),
+    Case.WAITS_BEFORE_UNDO: Guidance(
+        label="failed",
+        advice=(
+            "the step had no effect, and the saga waits for you before it rolls back. Do not do the step's work "
+            "manually, because a rollback would leave that in place."
+        ),
+        bulk_verb="resume",
     ),
     Case.UNREPEATED: Guidance(
         label="undo not repeated",

@@ -1,4 +1,4 @@
-"""What every view tells an operator about a saga that is past its pivot, and each way to proceed."""
+"""What every view says about a saga that is past its pivot or waits before its undo, and each way to proceed."""
 
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple, Protocol
@@ -78,12 +78,12 @@ def offer_show(text: str, saga_id: str) -> Option:
 def list_step_options(
     saga_id: str, saga: ForwardSaga, name: str, step: ForwardStep, program: str = "rescind"
 ) -> list[Option]:
-    """Return the decisions about a step that nothing undoes because its saga is past the pivot, and otherwise none."""
+    """Return the decisions about a step that has failed, or that nothing undoes past the pivot, and otherwise none."""
     confirm = format_command(
         program, "confirm", saga_id, name, options=list_result_options(step.result_fields)
     )
     if not step.goes_forward:
-        return []
+        return _list_options_before_undo(saga_id, name, program) if step.has_failed else []
     if not step.has_failed:  # the outcome is unknown
         goes_on = format_what_follows(saga, name, RecordState.APPLIED)
         fails = format_what_follows(saga, name, RecordState.ABSENT)
@@ -126,6 +126,22 @@ def list_step_options(
             "reject",
             "Or give up, as happens when the wait expires. Unless the workflow handles the step's error, the saga is "
             "left unfinished. If the workflow read wrong data for this step, correct that, run this, and then resume",
+            format_command(program, "reject", saga_id, options=("--step", name, *_NOTE)),
+        ),
+    ]
+
+
+def _list_options_before_undo(saga_id: str, name: str, program: str) -> list[Option]:
+    return [
+        Option(
+            "resume",
+            "Once the cause is fixed, call the step again",
+            format_command(program, "resume", saga_id),
+        ),
+        Option(
+            "reject",
+            "Or give up, as happens when the wait expires. Unless the workflow handles the step's error, the saga "
+            "rolls back",
             format_command(program, "reject", saga_id, options=("--step", name, *_NOTE)),
         ),
     ]

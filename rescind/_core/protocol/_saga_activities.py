@@ -62,6 +62,10 @@ SEND_NOTICE_ACTIVITY: ActivitySpec[Notice, None] = ActivitySpec("rescind.send_no
 
 SEAL_ACTIVITY_NAME = "rescind.seal"
 SEAL_ACTIVITY = ActivitySpec(SEAL_ACTIVITY_NAME, SealInput, FinalStepTable)
+COMMIT_ACTIVITY_ID = "commit"
+"""The ID of a seal that makes an earlier one final. A history has no input for it if it is a local activity."""
+
+HAS_COMMITTED_ACTIVITY = ActivitySpec("rescind.has_committed", SagaRef, bool)
 
 OPERATOR_ACTION_ACTIVITY_NAME = "rescind.take_word"
 """The activity that records an operator's decision. Its spec is in `reconciliation/_payloads.py`."""

@@ -119,6 +119,8 @@ class ReturnedCompensation(FrozenModel):
         was_blind: Whether the lookup had found nothing by a key that the step's call may not have sent.
         was_found_without_key: Whether a lookup that was expected to search by key had found the effect in another way.
         resent: The names of the writes that its client has sent twice, although it is not safe to repeat.
+        awaits_request: Whether the rollback has gone on while an unanswered request may still arrive, and no lookup
+            has found an effect since.
         at: When it last returned.
     """
 
@@ -132,6 +134,7 @@ class ReturnedCompensation(FrozenModel):
     was_blind: bool = False
     was_found_without_key: bool = False
     resent: tuple[str, ...] = ()
+    awaits_request: bool = False
     at: datetime
 
 
@@ -166,6 +169,7 @@ class StepFacts(FrozenModel):
     was_absent: bool = False
     is_confirmed: bool = False
     is_completed: bool = False
+    has_failed: bool = False
     ran_to_end: bool = False
     call_failures: JsonValue = None
     overlapping_call: str | None = None

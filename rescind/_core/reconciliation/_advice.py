@@ -9,7 +9,7 @@ from rescind._core.protocol._pivot_advice import Option, format_options, list_st
 
 
 class StepAdvice(NamedTuple):
-    """What the commands and the console say about an unresolved step. Only one past a pivot has `options`."""
+    """What the commands and the console say about an unresolved step. See `OpenEffect.has_options`."""
 
     cause: str
     action: str

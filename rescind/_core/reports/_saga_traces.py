@@ -180,10 +180,9 @@ def _trace_success(trace: SagaTrace, activity: HistoryCall) -> None:
     elif unwind := activity.read_result(*UNWIND_ACTIVITIES):
         trace.pivot = unwind.pivot  # None unless the ledger has rejected the unwind
     elif activity.has_type(_saga_activities.SEAL_ACTIVITY):
-        seal = activity.read_input(_saga_activities.SEAL_ACTIVITY)
         table = activity.read_result(_saga_activities.SEAL_ACTIVITY)
         trace.is_sealed = True
-        trace.is_final = seal is not None and seal.final
+        trace.is_final = activity.is_final_seal
         trace.grades.update(read_grades([*table.root] if table else []))
     elif stored := activity.read_input(*REPORT_ACTIVITIES):
         trace.report = parse_rollback_report(stored.report)

@@ -24,6 +24,7 @@ class SagaOptions:
         read_only_calls: The names of calls that need no undo.
         lock_timeout: The limit of each wait for a lock or an earlier saga.
         undo_within: How long after its commit the saga can be undone.
+        ask_before_undo: How long a step that has failed without an effect waits for an operator, if it does.
     """
 
     reference: str | None = None
@@ -33,6 +34,7 @@ class SagaOptions:
     read_only_calls: frozenset[str] = frozenset()
     lock_timeout: timedelta = DEFAULT_LOCK_TIMEOUT
     undo_within: timedelta | None = None
+    ask_before_undo: timedelta | None = None
 
     def inherit_from(self, parent: ChildSagaPosition) -> Self:
         """Return a child saga's options. It cannot turn off what its parent has turned on."""

@@ -440,7 +440,10 @@ class RemoteStep:
             mask_text(error_message(error.__cause__ or error) or "cancelled", secrets)
         )
         recorded = await self._record_outcome(params, began, outcome, error=message, in_flight=in_flight)
-        details = FailedAttempt(state=recorded.state, definite=self._has_failed_definitely).model_dump(
+        rejected = self._declared.rejected
+        is_definite = self._has_failed_definitely
+        is_decline = self._is_listed(error, rejected) or (is_definite and rejected.has_non_retryable)
+        details = FailedAttempt(state=recorded.state, definite=is_definite, is_decline=is_decline).model_dump(
             mode="json"
         )
         is_cancelled = exceptions.is_cancelled_exception(error)

@@ -23,8 +23,13 @@ from rescind._core.protocol._keys import (
     SagaId,
     seal_digest,
 )
-from rescind._core.protocol._payloads import SealInput
-from rescind._core.protocol._saga_activities import FIND_UNCLAIMED_STEPS_ACTIVITY, SEAL_ACTIVITY
+from rescind._core.protocol._payloads import SagaRef, SealInput
+from rescind._core.protocol._saga_activities import (
+    COMMIT_ACTIVITY_ID,
+    FIND_UNCLAIMED_STEPS_ACTIVITY,
+    HAS_COMMITTED_ACTIVITY,
+    SEAL_ACTIVITY,
+)
 from rescind._core.protocol._status import SagaStatus
 from rescind._core.saga._local_activities import WORKFLOW_CACHE_EXTERN_FUNCTION, are_quick_steps_enabled
 from rescind._core.saga._patches import Marker, Patch
@@ -89,7 +94,7 @@ def _choose_seal_mode(context: SagaContext) -> _SealMode:
 
 
 async def _seal_provisionally(context: SagaContext) -> BaseException | None:
-    """Seal the saga so that it can still be undone, and then record a final commit with a second activity.
+    """Seal the saga so that it can still be undone, and then record a final commit with a local activity.
 
     Returns:
         The cause for an unwind if the ledger rejects either, or the workflow was cancelled or began to close during
@@ -98,13 +103,21 @@ async def _seal_provisionally(context: SagaContext) -> BaseException | None:
     was_cancelled = workflow.cancellation_reason() is not None
     if error := await _seal_claimed_steps(context, final=False):
         return error
+    interruption = context.progress.abort_cause
     if not was_cancelled and workflow.cancellation_reason() is not None:
-        return asyncio.CancelledError(workflow.cancellation_reason())
-    if context.progress.abort_cause:
-        return context.progress.abort_cause
+        interruption = asyncio.CancelledError(workflow.cancellation_reason())
     if not context.progress.is_commit_final:
-        return None
-    return await _run_seal(context, "commit", final=True)
+        return interruption
+    is_local = Patch.COMMIT_LOCALLY.is_active()
+    if interruption and not (is_local and await _has_committed(context)):
+        return interruption
+    return await _run_seal(context, COMMIT_ACTIVITY_ID, final=True, is_local=is_local)
+
+
+async def _has_committed(context: SagaContext) -> bool:
+    """Return whether a discarded workflow task has recorded the commit, so that an interruption comes too late."""
+    ref = SagaRef(saga=context.saga, epoch=context.epoch)
+    return await start_internal_activity(HAS_COMMITTED_ACTIVITY, ref, "check-commit", "check for the commit")
 
 
 async def _seal_claimed_steps(context: SagaContext, *, final: bool) -> Exception | None:
@@ -121,7 +134,7 @@ async def commit_earlier_saga() -> None:
     saga = str(SagaId(info.workflow_id, info.first_execution_run_id))
     params = SealInput(saga=saga, epoch=0, digest="", table=[], final=True)
     try:
-        await start_internal_activity(SEAL_ACTIVITY, params, "commit", "make the commit final")
+        await start_internal_activity(SEAL_ACTIVITY, params, COMMIT_ACTIVITY_ID, "make the commit final")
     except ActivityError as error:
         workflow.logger.error(f"the commit of {saga} could not be made final: {get_cause_message(error)}")
 
@@ -150,8 +163,13 @@ def must_record_before_seal(context: SagaContext) -> bool:
     return (is_needed or workflow.unsafe.is_replaying()) and Marker.RECORD_BEFORE_SEAL.is_active()
 
 
-async def _run_seal(context: SagaContext, activity_id: str, *, final: bool) -> Exception | None:
-    """Close the saga to new steps and run the seal activity once. Return its error, but raise `SagaTakenOver`."""
+async def _run_seal(
+    context: SagaContext, activity_id: str, *, final: bool, is_local: bool = False
+) -> Exception | None:
+    """Close the saga to new steps and run the seal activity once. Return its error, but raise `SagaTakenOver`.
+
+    With `is_local`, the activity is local although an earlier, regular one has sealed the saga.
+    """
     await context.rollbacks.wait_for_tasks()
     keys = context.get_applied_keys()
     context.set_headline("done")
@@ -175,12 +193,12 @@ async def _run_seal(context: SagaContext, activity_id: str, *, final: bool) -> E
     )
     context.progress.begin_seal(keeps_locks=params.keeps_locks)
     summary = f"done: {len(keys)} steps applied"
-    local = not context.progress.has_recorded_seal
+    local = is_local
+    if not context.progress.has_recorded_seal:
+        local = True
+        activity_id = "seal"  # histories have this ID even for a second such seal, and replay compares it
     try:
-        # Histories record every local seal as "seal", even a second one, and replay compares that ID.
-        await start_internal_activity(
-            SEAL_ACTIVITY, params, "seal" if local else activity_id, summary, local=local
-        )
+        await start_internal_activity(SEAL_ACTIVITY, params, activity_id, summary, local=local)
     # A local activity's failure is not wrapped in an ActivityError.
     except (ActivityError, ApplicationError) as error:
         raise_if_taken_over(error)

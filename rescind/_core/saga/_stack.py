@@ -113,7 +113,7 @@ async def _run_compensation(
         why=reason,
         was_delivered=None if whole else context.step_tasks.was_delivered(record),
         late_look=late_look,
-        run_ends_at=_find_run_end(),
+        run_ends_at=find_run_end(),
     )
     if undo is None or undo.compensate is None:
         await _step.mark_not_undoable(context, record, params)
@@ -149,7 +149,7 @@ async def _run_compensation(
     context.set_state(record, RecordState.UNDONE)
 
 
-def _find_run_end() -> datetime | None:
+def find_run_end() -> datetime | None:
     """Return when the workflow run times out, or None if it has no timeout."""
     info = workflow.info()
     timeout = info.run_timeout or info.execution_timeout

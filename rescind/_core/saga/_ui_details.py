@@ -55,14 +55,12 @@ _STATE_SYMBOLS = {
 }
 
 
-def needs_operator(record: Record) -> bool:
-    """Return whether a step past the pivot is unresolved or pending, or has failed and waits for a decision.
+def needs_operator(record: Record, pivot: str | None) -> bool:
+    """Return whether a step has failed and waits for a decision, or is unresolved or pending past the `pivot`.
 
     This is not only for the table: `SagaContext.build_report` derives the report's status from it.
     """
-    if record.state.is_unresolved:
-        return True
-    if record.is_pending and record.stands:
+    if pivot and (record.state.is_unresolved or (record.is_pending and record.stands)):
         return True
     return record.waits is not None and record.settled
 
@@ -89,9 +87,9 @@ def render_step_table(
         saga: The saga's ID, for the command that the table suggests.
     """
     listed = records[-_MAX_TABLE_ROWS:]
-    # A step waits for approval before it begins. One that waits although it is settled has failed past the pivot.
+    # A step waits for approval before it begins. One that waits although it is settled has failed.
     waiting = [record.step for record in listed if record.waits and not record.settled]
-    undecided = [record for record in listed if pivot and needs_operator(record)]
+    undecided = [record for record in listed if needs_operator(record, pivot)]
     if undecided:
         headline = f"{SagaStatus.NEEDS_A_PERSON.label}: {', '.join(record.step for record in undecided)}"
     elif waiting:
@@ -114,8 +112,9 @@ def render_step_table(
         if record.waits and not record.settled:
             qualified_step = f"{key}~{record.step}" if key else record.step
             lines += _render_approval_request(record, record.waits, qualified_step)
-    if pivot and (undecided or is_stalled):
-        lines += ["", "Nothing is undone automatically. This command lists each way to proceed:"]
+    if undecided or (pivot and is_stalled):
+        lead = "Nothing is undone automatically" if pivot else "The saga waits before it rolls back"
+        lines += ["", f"{lead}. This command lists each way to proceed:"]
         lines += format_code_block(format_command("rescind", "show", saga))
     return lines
 

@@ -112,9 +112,9 @@ def _is_reconciliation_overdue(saga: Unfinished) -> bool:
     limit = TIMINGS.own_reconciliation_seconds
     if saga.escalation_age is not None and saga.escalation_age > limit:
         return True
-    if not saga.needs_person or saga.quiet <= limit:
+    if not (saga.needs_person or saga.waits_before_undo) or saga.quiet <= limit:
         return False
-    if saga.pivot:
+    if saga.pivot or saga.waits_before_undo:
         return True
     if saga.epoch:  # the saga has been claimed, so its own block no longer matters
         return False

@@ -32,6 +32,8 @@ from rescind._core.protocol._remote_calls import BeginRemoteResult
 from rescind._core.protocol._saga_activities import (
     BEGIN_CHILD_UNWIND_ACTIVITY,
     BEGIN_UNWIND_ACTIVITY,
+    COMMIT_ACTIVITY_ID,
+    SEAL_ACTIVITY,
     STORE_REPORT_ACTIVITY,
     STORE_REPORT_LOCALLY_ACTIVITY,
 )
@@ -111,6 +113,12 @@ class HistoryCall(ActivityEvents):
     def last_active(self) -> datetime:
         """The latest time at which an attempt can have started."""
         return self.closed_at or self.run.close_time or datetime.now(UTC)
+
+    @property
+    def is_final_seal(self) -> bool:
+        """Whether this seal makes its saga's commit final."""
+        seal = self.read_input(SEAL_ACTIVITY)
+        return seal.final if seal else self.scheduled.activity_id.rpartition("~")[2] == COMMIT_ACTIVITY_ID
 
     @property
     def saga_ref(self) -> SagaRef | None:

@@ -23,6 +23,7 @@ from temporalio.worker import (
 )
 from temporalio.workflow import ActivityHandle, ChildWorkflowHandle
 
+from rescind._core.approvals._payloads import RequestApprovalInput
 from rescind._core.ledger._values import resource_scope
 from rescind._core.protocol._activity_spec import is_internal_activity
 from rescind._core.protocol._locks import LockRequest, OnceInput
@@ -81,6 +82,7 @@ class _FaultActivityInbound(WrapperInterceptor):
         )
 
     async def intercept(self, call: ExecuteActivityInput) -> Any:
+        end_wait_before_undo(call)
         params = next(iter(call.args), None)
         root, step, is_internal = self._identify_step(call.headers.get(_POSITION_HEADER), params)
         if run := self._runs.get(root):
@@ -113,6 +115,13 @@ class _FaultActivityInbound(WrapperInterceptor):
             json.loads(header.data) if header else ("", "", (0, False))
         )
         return root, ActivityKey(workflow_path, name, number), is_internal
+
+
+def end_wait_before_undo(call: ExecuteActivityInput) -> None:
+    """Let the request of `Saga(ask_before_undo=...)` expire at once, because a test has no operator to answer it."""
+    params = next(iter(call.args), None)
+    if isinstance(params, RequestApprovalInput) and params.is_before_undo:
+        call.args = [params.model_copy(update={"seconds": 0})]
 
 
 def _changes_external_state(name: str, params: object) -> bool:

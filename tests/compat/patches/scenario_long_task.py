@@ -35,5 +35,8 @@ class PrintSlowly:
             await saga.commit(final=True)
 
 
-SCENARIOS = {"rescind-ends-quick-task-with-step": PrintSlowly}
+SCENARIOS = {
+    "rescind-ends-quick-task-with-step": PrintSlowly,
+    "rescind-commits-quick-steps-locally": PrintSlowly,
+}
 ACTIVITIES = [print_note, shred_note]

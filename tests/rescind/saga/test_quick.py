@@ -67,6 +67,15 @@ async def test_only_the_seal_and_the_step_after_a_failure_are_regular_activities
     assert (list(world.things), await list_regular_activities(handle)) == (["a", "c", "d"], ["c#1", "seal"])
 
 
+async def test_final_commit_needs_one_regular_activity(sagas: Sagas, world: World) -> None:
+    handle = await start(sagas, world, saga(step("a"), FINAL_COMMIT), **ONE_TASK)
+    await handle.result()
+    assert (await list_regular_activities(handle), (await sagas.view(handle)).state) == (
+        ["seal"],
+        "committed",
+    )
+
+
 async def test_each_rollback_begins_with_a_regular_activity(sagas: Sagas, world: World) -> None:
     """A repeated task must not return the result of a step that has been undone."""
     first = catch(savepoint(step("b"), step("c"), FAIL))

@@ -65,8 +65,9 @@ $$;
 -- An applied effect needs no approval. An identical request is reused if it is still unconsumed or belongs to this run.
 -- A request that has changed, or that another run consumed, starts over.
 --
--- If `options` has `failed_at`, the step at that position has failed after the pivot, and the request is whether to
--- call it again. Such a request with 0 `seconds` has expired, which is how a workflow withdraws it.
+-- If `options` has `failed_at`, the step at that position has failed, and the request is whether to call it again. That
+-- is after the pivot, unless `options` has `is_before_undo`. Such a request with 0 `seconds` has expired, which is how
+-- a workflow withdraws it.
 create or replace function ask(
     saga_id text, caller_epoch int, effect_key text, asking_run text, asked_digest text, needed int,
     seconds float8, for_people jsonb, options jsonb
@@ -98,7 +99,7 @@ begin
             and effect_key <> undo_approval_key(saga_id)
             then approval_status(was) else rejection('saga_not_open', 'saga', this.state) end;
     -- A restore has lost the pivot, so no alert would be sent.
-    elsif failed_position is not null and this.pivots is null then
+    elsif failed_position is not null and this.pivots is null and options ->> 'is_before_undo' is distinct from 'true' then
         return rejection('keys_differ', 'saga', this.state);
     elsif this.owner is null and has_predecessor_in_doubt(saga_id) then
         return rejection('sibling_in_doubt', 'saga', this.state);
@@ -166,7 +167,8 @@ declare
     decision jsonb := jsonb_strip_nulls(
         (author - 'proof') || jsonb_build_object('note', note, 'word', word, 'at', clock_timestamp()));
     detail jsonb := author || jsonb_build_object('note', note);
-    hold jsonb := (select current_hold(e) from effect as e where key = effect_key and has_forward_hold(e));
+    step effect := find_effect(saga_id, effect_key);
+    hold jsonb := case when has_forward_hold(step) then current_hold(step) end;
     was gate;
     become gate;
 begin
@@ -182,7 +184,7 @@ begin
     elsif was.state <> 'waiting' then
         return rejection('approval_decided', 'saga', entered.state);
     -- Nothing can void a pending bank transfer that has no compensation, so a second call could pay twice.
-    elsif verdict = 'approve' and exists (select from effect as e where key = effect_key and permanent and is_pending(entered, e)) then
+    elsif verdict = 'approve' and step.permanent and is_pending(entered, step) then
         return rejection('still_pending', 'saga', entered.state);
     elsif hold is not null then
         return rejection('not_fitting', 'saga', entered.state) || jsonb_build_object('hold', hold);
@@ -204,6 +206,11 @@ begin
     if jsonb_array_length(become.given) >= was.people then
         become.state := 'granted';
         become.until := in_seconds(was.lasts);
+        -- The next call has a new name. Without a pivot, nothing else keeps a reset from making it under the old one too.
+        if waits_before_undo(entered, step) then
+            perform fence(saga_id, caller_epoch, effect_key, step.seq, '{}');
+            entered := enter(saga_id, caller_epoch);
+        end if;
     end if;
     return store_approval('approve', entered, entered, was, become, detail);
 end $$;

@@ -18,6 +18,8 @@ create or replace function list_cases() returns jsonb language sql stable as $$
               and case when e.stage <> 'unresolved' and (e.state <> 'applied' or is_failed(e) or e.facts ? 'hold')
                 then is_missing_step(s, e) end offset 0) as missing
         where s.state in ('open', 'sealed', 'unwinding') and s.pivots is not null
+        union all
+        select e from list_steps_before_undo('') as e
     ), steps as (
         select (e).saga, step_name(e) as step, coalesce(nullif((e).tool, ''), g.tool) as tool,
             case when current_hold(e) is not null then 'held'

@@ -290,6 +290,8 @@ begin
             become.facts := become.facts - 'hold' - 'was_with_operator';
         end if;
         perform mark_waiters_due(this.id);
+    elsif detail ? 'gate' or (entered.state = 'open' and this.state = 'unwinding') then  -- see `waits_before_undo`
+        perform mark_waiters_due(this.id);
     end if;
     -- 2. Write the effect, index its resources for conflict detection, and apply its new state to the saga.
     if become.key is not null then

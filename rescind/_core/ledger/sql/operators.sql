@@ -29,7 +29,7 @@ $$;
 --     Kind          Steps                                                            Listed in
 --     unresolved    stuck or in doubt                                                `effects`, newest first
 --     retried       being retried, if `options` asks for them                        the same
---     is_missing    failed past the pivot, so that an operator can do their work     the same
+--     has_failed    failed past the pivot, or waiting before the undo                the same
 --     is_closed     disputed or unrepeated, if `options` asks for them               `effects`, after the others
 --     is_unsettled  still 'intended' past the pivot, and orphaned or held            `unsettled`, oldest first
 --
@@ -49,10 +49,10 @@ language sql stable as $$
     ), found as (
         select e.key, e.seq, e.tool, e.version, e.request, e.before, e.result, e.undo_try,
             -- A closed step shows the state to which a new decision returns it.
-            case when is_missing then e.state when is_unrepeated(e) then 'stuck'
+            case when has_failed then e.state when is_unrepeated(e) then 'stuck'
                  else coalesce(retried.listed_state, escalated.state, 'in_doubt') end as state,
             retried.key is not null as is_being_retried,
-            is_missing as has_failed, is_pending(s, e), e.state = 'intended' as is_unsettled,
+            has_failed, is_pending(s, e), e.state = 'intended' as is_unsettled,
             is_missing or (e.state in ('in_doubt', 'intended') and goes_forward(s)) as goes_forward,
             coalesce(e.facts ? 'waits_for_pivot', false) and (standing_pivot(s)).key is not null as waits_for_pivot,
             origin_of(e) as origin, can_hold_forward(e),
@@ -68,13 +68,13 @@ language sql stable as $$
             e.conflict_saga, is_conflict_cleared(e)
                 or (coalesce(e.facts ? 'waits_for_pivot', false) and (standing_pivot(s)).key is null) as is_conflict_cleared,
             case when is_closed then 0 else e.undo_try - coalesce(e.undo_unmade, 0) end as undo_tries,  -- once reopened
-            case when is_missing or e.state in ('intended', 'undone') then (find_change(e, 'state')).at
+            case when has_failed or e.state in ('intended', 'undone') then (find_change(e, 'state')).at
                  else escalated.since end as since,
             is_committed_duplicate(s, e) as is_committed_duplicate,
             -- The first cause that fits wins. 'reopened' is a step that the reopening itself left stuck as 'final'
             -- (`store_reopened`), or that was escalated again while it awaits the next decision.
             case when coalesce(retried.listed_state, e.state) in ('in_doubt', 'intended') then 'in_doubt'
-                 when is_missing or is_unrepeated(e) then 'final'  -- no release retries that on a schedule
+                 when has_failed or is_unrepeated(e) then 'final'  -- no release retries that on a schedule
                  when is_disputed(e) then 'disputed'
                  when is_committed_duplicate(s, e) then 'untried'
                  when escalated.outcome = 'final' and escalated.verdict = 'reopen' then 'reopened'
@@ -84,8 +84,9 @@ language sql stable as $$
                  else 'untried' end as cause
         from effect as e left join escalated using (key) left join retried_undo as retried using (key)
             join saga as s on s.id = e.saga,
-            is_missing_step(s, e) as is_missing, lateral (select e.state in ('resolved', 'undone') as is_closed) as closed
-        where e.saga = saga_id and (e.state in ('stuck', 'in_doubt') or is_missing
+            is_missing_step(s, e) as is_missing, lateral (
+                select e.state in ('resolved', 'undone') as is_closed, is_missing or waits_before_undo(s, e) as has_failed) as kind
+        where e.saga = saga_id and (e.state in ('stuck', 'in_doubt') or has_failed
             or (options ? 'with_retried' and retried.key is not null)
             or (options ? 'with_disputed' and is_disputed(e)) or (options ? 'with_unrepeated' and is_unrepeated(e))
             or (e.state = 'intended' and (e.facts ? 'is_orphaned' or has_forward_hold(e)) and goes_forward(s)))
@@ -136,6 +137,8 @@ create or replace function desk(prefix text, row_limit int) returns jsonb langua
             select saga from list_unresolved_steps() where starts_with(saga, prefix)
             union
             select saga from list_closed_cases() as saga where starts_with(saga, prefix)
+            union
+            select saga from list_steps_before_undo(prefix)
             union
             select id from saga as s
             where state in ('open', 'sealed', 'unwinding') and pivots is not null and starts_with(id, prefix)

@@ -59,12 +59,29 @@ begin
         and (is_requested or (find_change(e, 'state')).body ->> 'verdict' is not distinct from 'retry'));
 end $$;
 
--- Whether a workflow waits for an operator's decision about this step, which has failed after the pivot. The request is
--- stored like an approval: granted means "call it again", and used means that the step has succeeded after all.
+-- Whether a workflow waits for an operator's decision about this step, which has failed after the pivot or in a saga
+-- with `ask_before_undo`. The request is stored like an approval: granted means "call it again", and used means that
+-- the step has succeeded after all.
 create or replace function waits_after_failure(e effect) returns boolean language sql stable as $$
     select is_failed(e)
         and exists (select from gate where key = e.key and state = 'waiting' and until > clock_timestamp())
 $$;
+
+-- Whether the saga still rolls back if that wait ends without another call. An operator then cannot do the step's work,
+-- because the rollback would pass it.
+create or replace function waits_before_undo(this saga, e effect) returns boolean language sql stable as $$
+    select case when this.state = 'open' and e.state = 'absent' and is_failed(e)
+        then waits_after_failure(e) and not goes_forward(this) else false end
+$$;
+
+-- The steps for which that holds, in all sagas whose IDs have the prefix.
+create or replace function list_steps_before_undo(prefix text) returns setof effect language plpgsql stable as $$
+begin
+    return query
+        select e.* from pending_gates(prefix) as g,
+            lateral (select * from effect where key = g.key offset 0) as e
+        where (select waits_before_undo(s, e) from saga as s where id = g.saga);
+end $$;
 
 -- Whether the step's lookup last found a partial effect, such as a payment that has yet to settle, and is repeated.
 -- That ends when the workflow begins to undo the step.

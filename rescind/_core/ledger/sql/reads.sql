@@ -58,9 +58,9 @@ create or replace function journaled_columns(e effect) returns jsonb language sq
     select to_jsonb(e) - 'stage'
 $$;
 
--- A request about a step that had failed past the pivot is journaled like an approval, but must not be shown as one.
+-- A request about a step that had failed is journaled like an approval, but must not be shown as one.
 create or replace function mark_failed_request(j journal) returns jsonb language sql stable as $$
-    select case when not j.body ? 'gate' or (select pivots from saga where id = j.saga) is null then '{}'::jsonb
+    select case when not j.body ? 'gate' then '{}'::jsonb
         when exists (
             select from journal
             where saga = j.saga and n < j.n and body ->> 'key' = j.body ->> 'gate' and body #> '{effect,facts}' ? 'has_failed')
@@ -273,7 +273,7 @@ language sql stable as $$
             'unresolved', case when exists (
                 select from effect as e
                 where saga = saga_id and (state in ('stuck', 'in_doubt') or is_disputed(e) or is_unrepeated(e)
-                    or is_missing_step(s, e) or (select true from retried_undo where key = e.key))
+                    or is_missing_step(s, e) or waits_before_undo(s, e) or (select true from retried_undo where key = e.key))
             ) then describe_case(saga_id, row_limit) end,
             'stall', (select to_jsonb(stall) from stall where stall.saga = saga_id and is_current_stall(stall)),
             'locks', (

@@ -261,8 +261,9 @@ create or replace function looked_at(ids text[], options jsonb) returns jsonb la
                 and (e.state in ('intended', 'undoing') or (e.state = 'applied' and not is_no_op(e)))) as undoable,
             count(e.key) filter (where case when e.state in ('applied', 'undoing') and s.state <> 'open'
                 then (select true from retried_undo where key = e.key) end) as retried,
-            count(e.key) filter (where e.state in ('stuck', 'in_doubt') or (s.pivots is not null and holds_up_saga(s, e)))
-                as needs_person,
+            count(e.key) filter (where e.state in ('stuck', 'in_doubt')
+                or (s.pivots is not null and holds_up_saga(s, e) and goes_forward(s))) as needs_person,
+            coalesce(bool_or(waits_before_undo(s, e)), false) as waits_before_undo,
             case when bool_or(e.stage = 'unresolved') then escalation_age(s) end as escalation_age,
             pivot_step(s) as pivot, s.state = 'open' and s.report is not null as was_left,
             seconds_until(coalesce(max(greatest(e.landing, e.undo_landing)), '-infinity')) as in_flight,

@@ -20,7 +20,8 @@ create or replace function step_progress(e effect, request gate) returns text la
         else 'failed' end
 $$;
 
--- The steps from the pivot on of a saga that goes forward, oldest first, by default those of all tools.
+-- The steps from the pivot on of a saga that goes forward, oldest first, by default those of all tools. In any other
+-- open saga, they begin with the first step that has waited after its failure.
 create or replace function forward_steps(this saga, tool_name text default null) returns setof jsonb language sql stable as $$
     select jsonb_build_object(
         'saga', this.id, 'step', step_name(e), 'tool', coalesce(nullif(e.tool, ''), g.tool, ''), 'error', e.error,
@@ -28,7 +29,8 @@ create or replace function forward_steps(this saga, tool_name text default null)
         'is_undone', e.state in ('undone', 'resolved') and (not has_residue(e) or is_disputed(e)),
         'since', (find_change(e, 'state')).at)
     from effect as e left join gate as g using (key)
-    where e.saga = this.id and this.state = 'open' and e.seq >= (select (standing_pivot(this)).seq)
+    where e.saga = this.id and this.state = 'open' and e.seq >= (select coalesce((standing_pivot(this)).seq, (
+        select min(seq) from effect as failed where saga = this.id and state = 'absent' and is_failed(failed))))
       and (tool_name is null or tool_name in (e.tool, g.tool))
     order by e.seq, e.key
 $$;
@@ -42,9 +44,11 @@ $$;
 create or replace function list_waiting_steps(namespace_id text, tool_name text) returns jsonb language sql stable as $$
     select jsonb_build_object('steps', array(
         select step from saga as s, forward_steps(s, tool_name) with ordinality as steps (step, place)
-        where state in ('open', 'sealed', 'unwinding') and pivots is not null and in_namespace(id, namespace_id)
+        where state in ('open', 'sealed', 'unwinding') and in_namespace(id, namespace_id)
+          and (pivots is not null or id = any (array(select saga from list_steps_before_undo(namespace_id || '/'))))
           and step ->> 'progress' not in ('running', 'stuck', 'done', 'called_again')
-          and (step ->> 'progress' in ('held', 'in_doubt', 'pending') or step -> 'is_awaited' = 'true' or has_stopped(s))
+          and (step -> 'is_awaited' = 'true' or has_stopped(s)
+            or (step ->> 'progress' in ('held', 'in_doubt', 'pending') and goes_forward(s)))
         order by started, id, place))
 $$;
 

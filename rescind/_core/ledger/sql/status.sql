@@ -24,7 +24,9 @@ begin
             and (s.state = 'unwinding' or e.key = any (s.part))) as to_undo,
         count(*) filter (where e.state = 'applied' and e.changed) as applied,
         count(*) filter (where e.state in ('undone', 'resolved') and e.changed) as cleared,
-        count(*) filter (where has_residue(e)) as left_in_place
+        count(*) filter (where has_residue(e)) as left_in_place,
+        count(*) filter (where case when s.pivots is not null and goes_forward(s) then holds_up_saga(s, e)
+            else waits_before_undo(s, e) end) as waiting
     into steps from effect as e where e.saga = s.id;
 
     if s.state = 'closed' then
@@ -32,7 +34,7 @@ begin
     -- An operator decides only after the undo has done what it can. The workflow of an open saga may still do that.
     elsif (s.state <> 'open' or goes_forward(s)) and steps.unresolved > 0 and steps.to_undo = 0 then
         return 'needs_a_person';
-    elsif goes_forward(s) and exists (select from effect as e where e.saga = s.id and holds_up_saga(s, e)) then
+    elsif steps.waiting > 0 then
         return 'needs_a_person';
     elsif is_unfinished(s) and exists (select from stall where saga = s.id and is_current_stall(stall)) then
         return 'stalled';

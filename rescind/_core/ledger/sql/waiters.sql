@@ -16,7 +16,7 @@ begin
     if effect_key <> '' then
         return case when is_step_undecided(this, find_effect(this.id, effect_key)) then this.epoch::text end;
     elsif not goes_forward(this) then
-        return null;
+        return (select string_agg(key, ',' order by key) from effect as e where saga = this.id and waits_before_undo(this, e));
     end if;
     select string_agg(concat_ws(' ', key, state, facts #>> '{hold,until}', is_missing_step(this, e)), ',' order by key)
     into steps from effect as e
@@ -38,7 +38,7 @@ declare
     unchanged_since timestamptz := now();
 begin
     perform admit_writer(saga_id, null);
-    select * into this from saga where id = saga_id and pivots is not null for share;
+    select * into this from saga where id = saga_id for share;
     current_view := case when found then view_for_waiter(this, effect_key) end;
     if current_view is null then
         delete from waiter where saga = saga_id and key = effect_key and run_id = waiting_run;
@@ -52,7 +52,7 @@ begin
     return jsonb_build_object('seconds', extract(epoch from now() - unchanged_since)::float8);
 end $$;
 
--- `store` calls this for every change of a saga with a pivot, whichever command or release has made it.
+-- `store` calls this for every change that can end a wait, whichever command or release has made it.
 create or replace function mark_waiters_due(saga_id text) returns void language plpgsql as $$
 begin
     update waiter set due = in_seconds(settle_seconds)

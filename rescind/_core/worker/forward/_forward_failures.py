@@ -65,7 +65,7 @@ from rescind._core.worker.runtime._last_error import fetch_call_error
 from rescind._core.worker.runtime._response_bodies import to_cause_with_body
 from rescind._core.worker.runtime._runtime import is_late_return
 from rescind._core.worker.runtime._threads import wait_for_threads
-from rescind.evidence import REFUSED, UNKNOWN, Evidence, Unproven, classify_error
+from rescind.evidence import REFUSED, UNKNOWN, Evidence, Refused, Unproven, classify_error
 from rescind.evidence._classification import AttemptOutcome, StatedEvidence, run_classifier
 
 _MAX_RECORDED_ERRORS = 10
@@ -424,7 +424,9 @@ async def _build_timeout_error(state: ForwardState, failed: _FailedCall, recorde
 
 
 def _build_call_error(state: ForwardState, failed: _FailedCall, recorded: RecordState) -> ApplicationError:
-    final_state = RetryState.NON_RETRYABLE_FAILURE if state.kind.is_rejection(failed.error) else None
+    is_listed = state.kind.is_rejection(failed.error)
+    final_state = RetryState.NON_RETRYABLE_FAILURE if is_listed else None
+    is_listed_as_final = failed.is_definite and state.kind.rejects_non_retryable
     return _failures.to_application_error(
         failed.error,
         failed.evidence,
@@ -434,4 +436,5 @@ def _build_call_error(state: ForwardState, failed: _FailedCall, recorded: Record
         definite=failed.is_definite and not state.repeats_found_effect,
         retry_state=RetryState.TIMEOUT if failed.is_out_of_time else final_state,
         requests=state.doubtful_requests,
+        is_decline=is_listed or is_listed_as_final or isinstance(failed.error, Refused),
     )

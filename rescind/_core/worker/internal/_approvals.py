@@ -254,6 +254,7 @@ async def record_approval_request(
         labels=params.labels,
         tool=params.tool,
         has_failed=params.has_failed,
+        is_before_undo=params.is_before_undo,
     )
 
 

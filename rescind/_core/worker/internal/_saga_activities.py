@@ -51,6 +51,7 @@ from rescind._core.protocol._saga_activities import (
     CHECK_CHILD_ACTIVITY,
     FIND_UNCLAIMED_STEPS_ACTIVITY,
     HAS_CHILD_CLOSED_ACTIVITY,
+    HAS_COMMITTED_ACTIVITY,
     IS_KEY_USED_ACTIVITY,
     MARK_STUCK_ACTIVITY,
     READ_UNDO_ORDER_ACTIVITY,
@@ -434,7 +435,12 @@ def _create_earlier_effect_activities(runtime: WorkerRuntime) -> Sequence[Any]:
     async def find_unclaimed_steps(params: BeginUnwindInput) -> BeginUnwindResult:
         return BeginUnwindResult(standing=await _find_unclaimed_steps(runtime, params))
 
-    return (is_key_used, find_unclaimed_steps)
+    @activity.defn(name=HAS_COMMITTED_ACTIVITY.name)
+    async def has_committed(params: SagaRef) -> bool:
+        outline = await runtime.ledger.outline(runtime.ledger_saga_id(params.saga), keys=[])
+        return outline is not None and outline.state is SagaState.COMMITTED
+
+    return (is_key_used, find_unclaimed_steps, has_committed)
 
 
 async def _is_saga_from_earlier_run(runtime: WorkerRuntime, saga: str) -> bool:

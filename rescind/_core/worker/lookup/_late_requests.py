@@ -3,6 +3,10 @@
 A stated `max_provider_delay` is part of an attempt's in-flight deadline, so no lookup runs before it has passed. The
 default only delays what would follow from "not found", so that a lookup which finds the effect costs no time.
 
+An undo normally waits for the default delay after an attempt that got no answer, and then repeats the lookup. If a
+lookup by key has found the effect of the only such attempt, no request is left to wait for. If it has found the effect
+of an idempotent step, a rollback undoes the earlier steps first, and keeps its locks until the wait has ended.
+
 A stated delay also slows the rollback of a call that succeeded, because a late copy of its request, such as a `PUT`,
 could recreate what the compensation has deleted:
 

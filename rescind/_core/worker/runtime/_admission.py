@@ -12,8 +12,9 @@ from contextlib import asynccontextmanager
 
 from temporalio import activity
 
+from rescind._core._loop_lag import explain_lag
 from rescind._core._timings import TIMINGS
-from rescind._core.ledger._turnstile import LedgerBusy, Ticket, Turnstile, current_ticket
+from rescind._core.ledger._turnstile import LedgerBusy, Ticket, Turnstile, current_ticket, get_patience
 from rescind._core.worker.runtime._attempt import auto_heartbeat, mark_attempt_uncounted
 from rescind._core.worker.runtime._failures import overloaded_error
 
@@ -29,7 +30,8 @@ async def admit_attempt() -> AsyncGenerator[Ticket]:
         ApplicationError: Type `Overloaded` if that statement was turned away. The attempt is not counted.
     """
     started = time.monotonic()
-    ticket = Ticket(max_wait=TIMINGS.admission_wait_seconds)
+    patience = get_patience()
+    ticket = Ticket(max_wait=TIMINGS.admission_wait_seconds * patience, patience=patience)
     current_ticket.set(ticket)
     try:
         yield ticket
@@ -41,9 +43,8 @@ async def admit_attempt() -> AsyncGenerator[Ticket]:
         with auto_heartbeat():
             await _hold_slot(busy.turnstile, seconds)
             await mark_attempt_uncounted()
-        raise overloaded_error(
-            str(busy), "If this lasts, check the database or increase RescindPlugin(ledger_connections=...)"
-        ) from None
+        remedy = "If this lasts, check the database or increase RescindPlugin(ledger_connections=...)"
+        raise overloaded_error(str(busy), explain_lag() or remedy) from None
 
 
 async def _hold_slot(turnstile: Turnstile, seconds: float) -> None:

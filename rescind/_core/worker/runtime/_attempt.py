@@ -27,6 +27,7 @@ from temporalio.client import Client
 from temporalio.exceptions import CancelledError
 from temporalio.worker import ActivityInboundInterceptor, ActivityOutboundInterceptor
 
+from rescind._core._timings import TIMINGS
 from rescind._core.adapters._activity_context import AttemptContext as AttemptContext  # noqa: PLC0414  (re-exported)
 from rescind._core.adapters._activity_context import get_current_attempt, wait_if_awaitable
 from rescind._core.adapters._activity_context import set_current_attempt as set_current_attempt  # noqa: PLC0414  (re-exported)
@@ -308,6 +309,30 @@ def auto_heartbeat() -> Generator[None]:
     finally:
         if task:
             task.cancel()
+
+
+@contextmanager
+def prolong_attempt(patience: int) -> Generator[None]:
+    """Keep an internal activity alive for `patience` times its heartbeat timeout, which otherwise ends it."""
+    timeout = activity.info().heartbeat_timeout
+    if patience == 1 or not timeout:
+        yield
+        return
+    state = get_activity_state()
+    state.heartbeat_details = activity.info().heartbeat_details
+    ends_at = time.monotonic() + timeout.total_seconds() * (patience - 1)
+
+    async def heartbeat() -> None:
+        while time.monotonic() < ends_at:
+            await asyncio.sleep(TIMINGS.loop_sample_seconds)
+            activity.heartbeat(*state.heartbeat_details)
+
+    activity.heartbeat(*state.heartbeat_details)  # the lag may already have used much of the timeout
+    task = asyncio.ensure_future(heartbeat())
+    try:
+        yield
+    finally:
+        task.cancel()
 
 
 async def _heartbeat_forever(state: ActivityState, seconds: float) -> NoReturn:

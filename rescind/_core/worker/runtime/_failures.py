@@ -124,6 +124,7 @@ def to_application_error(
     definite: bool = False,
     retry_state: int | None = None,
     requests: tuple[str, ...] = (),
+    is_decline: bool = False,
 ) -> ApplicationError:
     """Build the activity failure for a classified error, keeping the provider's message."""
     category = ApplicationErrorCategory.UNSPECIFIED
@@ -133,7 +134,9 @@ def to_application_error(
         category = ApplicationErrorCategory.BENIGN
     return ApplicationError(
         truncated_message(error),
-        FailedAttempt(state=state, definite=definite, retry_state=retry_state, requests=requests),
+        FailedAttempt(
+            state=state, definite=definite, retry_state=retry_state, requests=requests, is_decline=is_decline
+        ),
         category=category,
         type=get_tool_error_type(error),
         non_retryable=not evidence.try_again,

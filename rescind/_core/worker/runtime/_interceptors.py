@@ -21,6 +21,7 @@ from temporalio.worker import (
     Interceptor,
 )
 
+from rescind._core._loop_lag import choose_patience
 from rescind._core.adapters._activity_context import InfoOverrideInterceptor, override_info
 from rescind._core.approvals._payloads import RecordDecisionInput, RequestApprovalInput
 from rescind._core.contract._errors import mask_log_text, truncate_oversized_messages
@@ -48,7 +49,12 @@ from rescind._core.worker.runtime._application_calls import (
     FIND_WRAPPER_ATTRIBUTE,
     WrapperInterceptor,
 )
-from rescind._core.worker.runtime._attempt import HeartbeatRelay, get_activity_state, start_activity_state
+from rescind._core.worker.runtime._attempt import (
+    HeartbeatRelay,
+    get_activity_state,
+    prolong_attempt,
+    start_activity_state,
+)
 from rescind._core.worker.runtime._backoff import correct_backoff
 from rescind._core.worker.runtime._direct_calls import build_direct_call_error
 from rescind._core.worker.runtime._last_error import keep_last_error
@@ -125,10 +131,14 @@ class _OuterInbound(WrapperInterceptor):
         params = call.args[0] if call.args else None
         if _is_direct_tool_call(call.fn, params):
             raise await build_direct_call_error()
-        current_ticket.set(Ticket())
         is_ours = isinstance(params, StepRef) or activity.info().activity_type.startswith("rescind.")
         is_rescind_activity.set(is_ours)  # never reset: the SDK logs a failure later, in the same task
+        patience = choose_patience(activity.info().attempt) if is_ours else 1
+        current_ticket.set(Ticket(patience=patience))
         with (
+            prolong_attempt(patience)
+            if activity.info().activity_type.startswith("rescind.")
+            else nullcontext(),
             correct_backoff() if isinstance(params, (ForwardInput, *_ADMITTED_INPUTS)) else nullcontext(),
             log_temporal_outage() if is_ours else nullcontext(),
         ):

@@ -16,6 +16,7 @@ from typing import Any, TypeAlias
 from pydantic import JsonValue
 from temporalio import activity
 
+from rescind._core._loop_lag import explain_lag
 from rescind._core.adapters._activity_context import override_info, use_forward_activity_id
 from rescind._core.adapters._application_calls import get_async_form, make_blocking
 from rescind._core.adapters._result_checks import ReturnedFailure
@@ -28,6 +29,7 @@ from rescind._core.ledger._development import is_in_development
 from rescind._core.ledger._errors import LedgerUnavailable
 from rescind._core.ledger._pool import build_connect_options
 from rescind._core.ledger._results import EffectAddress
+from rescind._core.ledger._turnstile import get_patience
 from rescind._core.protocol._formatting import summarize_stored_step
 from rescind._core.protocol._keys import get_foreign_namespace_id, make_effect_key
 from rescind._core.protocol._payloads import StepRef
@@ -301,7 +303,7 @@ class WorkerRuntime:
             Exception: The function's own error, with a sanitized message.
         """
         _enter_attempt(attempt)
-        _require_time_for_call(attempt, limit)
+        limit = fit_call_into_attempt(attempt, limit)
         executor = self.worker_executor or self._resources.executor
         assert executor is not None  # noqa: S101  (the runtime is open)
         caller = ApplicationCaller(attempt, executor, time.monotonic() + limit.total_seconds())
@@ -420,12 +422,19 @@ def get_late_result(error: BaseException) -> Any:
     return vars(error)[_LATE_RESULT_ATTRIBUTE]
 
 
-def _require_time_for_call(attempt: AttemptContext, limit: timedelta) -> None:
-    if time.monotonic() + limit.total_seconds() > attempt.deadline:
-        raise TooLate(
-            "the attempt started too late to meet its deadline (the worker was paused or overloaded); the call was "
-            "not made"
-        )
+def fit_call_into_attempt(attempt: AttemptContext, limit: timedelta) -> timedelta:
+    """Return the time for a call that must end by the attempt's deadline, or raise `TooLate`.
+
+    A call gets all of its `limit`, unless the event loop is blocked. No retry would then be quicker, so half suffices.
+    """
+    left = timedelta(seconds=attempt.deadline - time.monotonic())
+    if left >= (limit / 2 if get_patience() > 1 else limit):
+        return min(limit, left)
+    message = (
+        "the attempt started too late to meet its deadline (the worker was paused or overloaded); the call was not "
+        "made"
+    )
+    raise TooLate(". ".join(filter(None, (message, explain_lag()))))
 
 
 def get_call_timeout(tool: AnyTool) -> timedelta:

@@ -219,6 +219,8 @@ class Compensation:
             # Once the effect has appeared, a later attempt must not excuse a lookup that fails.
             if isinstance(sighting.result, Applied) and not self._stored.was_seen:
                 await self._calls.record_fact("was_seen", value=True)
+            if isinstance(sighting.result, Applied) and returned.awaits_request:
+                await self._record_awaits_request(returned, value=False)
             sighting = _late_effects.excuse_failed_look(self._tool, self._stored, sighting)
         if returned.was_recreated:  # another saga had undone what the baseline shows
             return replace(sighting, before=Baseline(lookup="absent"))
@@ -291,7 +293,7 @@ class Compensation:
             tool=self._collect_tool_facts(),
             stored=self._stored,
             ledger=self._collect_ledger_facts(),
-            attempt=self._collect_attempt_facts(),
+            attempt=self._collect_attempt_facts(is_by_key=sighting.before is None),
             lookup=self._collect_lookup_facts(sighting, identity),
         )
 
@@ -345,7 +347,7 @@ class Compensation:
         repeat = choose_repeat(self._tool)
         return repeat is Repeat.NEVER or can_duplicate(self._tool, repeat)
 
-    def _collect_attempt_facts(self) -> AttemptFacts:
+    def _collect_attempt_facts(self, *, is_by_key: bool) -> AttemptFacts:
         repeat_delay = _late_requests.get_repeat_delay(self._tool)
         # The provider may still be processing a refund whose return the ledger has lost.
         if self._stored.may_have_returned:
@@ -357,7 +359,7 @@ class Compensation:
             sends_key=self._sends_key(),
             repeat_delay=repeat_delay,
             max_repeat_delay=self._calls.max_repeat_delay,
-            may_land=self._compute_absence_wait() > 0,
+            may_land=self._compute_absence_wait(is_by_key=is_by_key) > 0,
             is_overdue=self._compute_verify_time_left(self._verification_began_at) <= 0,
         )
 
@@ -721,30 +723,57 @@ class Compensation:
     async def _wait(self, facts: UndoFacts) -> NoReturn:
         """End the attempt, so that the next one starts when the first of the open waits has passed."""
         # Either a request of the step or an earlier call of the compensation may still arrive.
-        waits = [wait for wait in (self._compute_absence_wait(), compute_repeat_wait(facts)) if wait > 0]
+        is_by_key = facts.lookup.before is None
+        absence_wait = self._compute_absence_wait(is_by_key=is_by_key)
+        waits = [wait for wait in (absence_wait, compute_repeat_wait(facts)) if wait > 0]
         seconds = min(waits, default=0) - (time.monotonic() - self._admitted_at)
         seconds = max(seconds, TIMINGS.min_verify_poll_seconds)
-        awaits_only_last_look = self._compute_last_look_wait() > 0 and self._compute_request_wait() <= 0
-        if not awaits_only_last_look:
-            message = f"{UNDO_WAIT_PREFIX}{_late_requests.describe_wait(seconds)}"
-            raise AwaitsProvider(message, timedelta(seconds=seconds))
-
-        # A last look holds up neither a saga that takes the same name or lock, nor the earlier steps. But an operator
-        # may be undoing a pivot, for which those steps must wait.
-        await self._calls.record_fact("compensated_turn", value=True)
+        # An operator may be undoing a pivot, for which the earlier steps must wait.
         is_postponed = self._calls.params.late_look is LateLook.POSTPONE and not self._calls.is_requested
-        message = f"{UNDO_WAIT_PREFIX}{_late_requests.describe_lag(seconds)}"
-        raise AwaitsProvider(message, timedelta(seconds=seconds), is_postponed=is_postponed)
+        if self._compute_last_look_wait() > 0 and self._compute_request_wait(is_by_key=is_by_key) <= 0:
+            # A last look holds up neither a saga that takes the same name or lock, nor the earlier steps.
+            await self._calls.record_fact("compensated_turn", value=True)
+            cause = _late_requests.describe_lag(seconds)
+        else:
+            # The locks stay, because the request may still arrive. So does the order, unless it can make nothing new.
+            returned = self._find_return_after_sighting(is_by_key=is_by_key)
+            is_postponed &= facts.declared.is_idempotent and not facts.tool.states_delay
+            if returned and is_postponed:
+                is_postponed = await self._record_awaits_request(returned, value=True)
+            else:
+                is_postponed = False
+            cause = _late_requests.describe_wait(seconds)
+        raise AwaitsProvider(
+            f"{UNDO_WAIT_PREFIX}{cause}", timedelta(seconds=seconds), is_postponed=is_postponed
+        )
+
+    def _find_return_after_sighting(self, *, is_by_key: bool) -> ReturnedCompensation | None:
+        """Return the compensation's return, if the application's lookup had found the step's effect by its key."""
+        returned = self._stored.undo
+        if returned is None or not (self._is_adapted and is_by_key):
+            return None
+        return returned if returned.was_seen and not returned.was_found_without_key else None
+
+    async def _record_awaits_request(self, returned: ReturnedCompensation, *, value: bool) -> bool:
+        """Change that member of the fact `undo`, and return whether the ledger has recorded it."""
+        returned = returned.model_copy(update={"awaits_request": value})
+        self._stored = self._stored.model_copy(update={"undo": returned})
+        return await self._calls.record_fact("undo", returned.model_dump(mode="json"))
 
     # Durations, in seconds. The waits count from the attempt's start, and are zero or less once they have passed.
 
-    def _compute_absence_wait(self) -> float:
+    def _compute_absence_wait(self, *, is_by_key: bool) -> float:
         """Return for how long "not found" proves nothing."""
-        return max(self._compute_request_wait(), self._compute_last_look_wait())
+        return max(self._compute_request_wait(is_by_key=is_by_key), self._compute_last_look_wait())
 
-    def _compute_request_wait(self) -> float:
+    def _compute_request_wait(self, *, is_by_key: bool) -> float:
         """Return for how long a request of the step may still take effect, or a rejection may be premature."""
-        wait = _late_requests.compute_undo_wait(self._tool, self._admission)
+        admission = self._admission
+        # A step that has failed may have been found halfway, with a further request on its way.
+        is_each_request_found = len(admission.unproven) <= admission.found and not self._stored.has_failed
+        if is_each_request_found and self._find_return_after_sighting(is_by_key=is_by_key):
+            admission = replace(admission, unanswered_for=None)
+        wait = _late_requests.compute_undo_wait(self._tool, admission)
         # The provider may reject the undo of what it does not show yet.
         if self._rejection and self._is_adapted and not self._stored.was_seen:
             return max(wait, _late_requests.compute_lag(self._tool, activity.info().scheduled_time))

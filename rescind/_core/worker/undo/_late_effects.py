@@ -58,12 +58,13 @@ def compute_last_look_wait(
 
 
 def excuse_failed_look(tool: AnyTool, stored: StepFacts, sighting: Sighting) -> Sighting:
-    """Turn a postponed last look that keeps failing into an inconclusive one, unless the effect has appeared.
+    """Turn a postponed lookup that keeps failing into an inconclusive one, unless the effect has appeared.
 
     The lookup found nothing right after the compensation. Earlier steps have been undone since, so it may now get a
     404 because the project in which it searches is gone.
     """
-    if sighting.error is None or stored.was_seen:
+    has_appeared = stored.was_seen and not (stored.undo and stored.undo.awaits_request)
+    if sighting.error is None or has_appeared:
         return sighting
     info = activity.info()
     seconds_since_due = -compute_lag(tool, stored.returned_at)
