@@ -1,6 +1,7 @@
 """Renders saga reports, saga lists and undo previews for the terminal."""
 
 from collections.abc import Mapping
+from datetime import UTC
 
 from rich.console import Group, RenderableType
 from rich.segment import Segment, Segments
@@ -226,6 +227,8 @@ def render_report(
         effect = effects.get(step.step)
         advice = advise_on_step(unresolved, effect) if unresolved and effect else None
         cause = advice.cause if advice else format_step_state(step)
+        if effect and effect.waits_until:
+            cause += f", expires {effect.waits_until.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
         parts += [
             Text(f"- {step.step}: {cause}", "bold"),
             Facts(_list_remains(step, effect, advice.action if advice else None)),

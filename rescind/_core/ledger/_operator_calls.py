@@ -64,6 +64,7 @@ class OpenEffect:
         goes_forward: The saga is past its pivot, so nothing undoes the step.
         has_failed: The step has failed past the pivot, and is absent or partly applied. Unless it `goes_forward`, it
             is absent instead, and waits before the saga's rollback.
+        waits_until: When the workflow stops waiting for a decision about that failed step, if it waits.
         is_pending: That failed step's lookup is still being repeated.
         waits_for_pivot: In a rollback, the undo of this earlier step waits while the pivot may still have an effect.
         can_hold_forward: An operator can hold the step in order to do its work.
@@ -104,6 +105,7 @@ class OpenEffect:
     is_handed_over: bool = False
     has_unknown_undo: bool = False
     is_being_retried: bool = False
+    waits_until: datetime | None = None
 
     @property
     def guidance(self) -> Guidance:

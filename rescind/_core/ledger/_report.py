@@ -146,7 +146,8 @@ def _get_unapproved_error(unapproved: UnapprovedStep, reported: StepReport | Non
 def _get_outcome(view: SagaView, stored_report: SagaReport | None) -> Outcome:
     """Translate the status into the coarser outcome, which JSON output and exit codes show."""
     stored_outcome = stored_report.outcome if stored_report else None
-    if view.status is SagaStatus.NEEDS_A_PERSON or view.has_stopped:
+    waits_before_undo = view.state is SagaState.OPEN and not view.pivot
+    if (view.status is SagaStatus.NEEDS_A_PERSON and not waits_before_undo) or view.has_stopped:
         return Outcome.INCOMPLETE
     if view.status is SagaStatus.NOT_CLEAN:
         return Outcome.LEFT

@@ -52,6 +52,7 @@ language sql stable as $$
             case when has_failed then e.state when is_unrepeated(e) then 'stuck'
                  else coalesce(retried.listed_state, escalated.state, 'in_doubt') end as state,
             retried.key is not null as is_being_retried,
+            (select until from gate where has_failed and key = e.key and state = 'waiting' and until > now()) as waits_until,
             has_failed, is_pending(s, e), e.state = 'intended' as is_unsettled,
             is_missing or (e.state in ('in_doubt', 'intended') and goes_forward(s)) as goes_forward,
             coalesce(e.facts ? 'waits_for_pivot', false) and (standing_pivot(s)).key is not null as waits_for_pivot,

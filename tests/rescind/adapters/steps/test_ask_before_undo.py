@@ -164,7 +164,7 @@ async def test_only_resume_and_reject_are_accepted_and_no_sweep_reports_the_wait
         ):
             assert (await cloud.run(decision[0], handle.id, "create#3", *decision[1:])).code == 2
         swept = await look_once(app.client, handle.id, Sweeping(no_progress_after=timedelta(milliseconds=1)))
-        assert not swept.findings
+        assert not swept.questions
         cloud.errors.clear()
         await cloud.run("approve", handle.id)
         assert await handle.result() == "provisioned"

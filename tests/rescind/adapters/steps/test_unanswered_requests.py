@@ -101,7 +101,7 @@ async def test_earlier_step_is_undone_during_the_wait_which_keeps_the_locks(app)
         handle = await app.start(order(attempts=2))
         await eventually(lambda: shop.log == ["refund", "release"])
         await until(lambda: is_waiting(handle, shop))
-        assert [lock.state for lock in await ledger.list_locks() if handle.id in lock.saga] == ["held"]
+        assert [lock.state for lock in await ledger.locks() if handle.id in lock.saga] == ["held"]
         await handle.terminate()
 
 
