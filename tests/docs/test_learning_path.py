@@ -65,7 +65,7 @@ def test_programs_of_the_path_and_the_readme_pass_strict_mypy(
             (tmp_path / earlier).rename(tmp_path / f"earlier_{earlier}")
         write_files(page, tmp_path)
         for path, _ in find_blocks(page, "quoted"):
-            if not path.startswith("rescind/"):  # `make check` covers the library
+            if not path.startswith(("rescind/", "README")):  # `make check` covers the library
                 (tmp_path / Path(path).name.removesuffix(".txt")).write_text(text(path))
     (tmp_path / "planted.py").write_text((tmp_path / "sell.py").read_text())
     replace_text(tmp_path / "planted.py", "assert report", "pass")

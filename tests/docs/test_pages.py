@@ -78,3 +78,8 @@ def test_long_sagas(project: Path, stack_environment: dict[str, str]) -> None:
     for page in ("tools", "long-sagas"):
         write_files(f"docs/{page}.md", project)
     assert run_python(project, stack_environment, "-c", RUN_LONG_SAGAS) == "[1, 2, 3, 4, 5, 9, 10]\n[1]\n"
+
+
+def test_readmes_excerpt_is_part_of_its_program() -> None:
+    excerpt = dict(find_blocks("README.md", "quoted"))["README.md"]
+    assert excerpt in dict(find_blocks("README.md", "file"))["order.py"]

@@ -23,7 +23,7 @@ INSTALL = "import sys, rescind.ledger as l; l.install(sys.argv[1], readers=[sys.
 
 
 def run_step(admin_dsn: str) -> subprocess.CompletedProcess[str]:
-    script = dict(find_blocks("docs/upgrading.md", "file"))["separate.sh"]
+    script = dict(find_blocks("OLDER-RELEASES.md", "file"))["separate.sh"]
     path = os.pathsep.join((str(Path(sys.executable).parent), str(binaries()), os.environ["PATH"]))
     environment = os.environ | {"PATH": path, "ADMIN_DSN": admin_dsn}
     return subprocess.run(["sh", "-ec", script], env=environment, capture_output=True, text=True, check=False)
