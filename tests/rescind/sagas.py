@@ -153,3 +153,17 @@ async def until(answer: Callable[[], Awaitable[bool]], *, within: float = 60) ->
 async def until_called(world: World, *calls: str) -> None:
     """Wait until the provider has received these calls, such as `make a`."""
     await eventually(lambda: set(calls) <= set(world.log))
+
+
+def hold_ledger_call(monkeypatch: pytest.MonkeyPatch, name: str) -> tuple[asyncio.Event, asyncio.Event]:
+    """Delay the ledger's response. Return the events `reached` and `released`."""
+    reached, released, original = asyncio.Event(), asyncio.Event(), getattr(Ledger, name)
+
+    async def held(*args: Any, **options: Any) -> Any:
+        result = await original(*args, **options)
+        reached.set()
+        await released.wait()
+        return result
+
+    monkeypatch.setattr(Ledger, name, held)
+    return reached, released

@@ -379,7 +379,8 @@ class _ReportBuilder:
     def _build_step_list(self, trace: SagaTrace, outcome: Outcome) -> SagaReport:
         steps = [step.report for step in self._execution.steps if step.saga == trace.saga]
         grades = sorted(trace.grades.union(list_grades(steps)))
-        return SagaReport(saga=trace.saga, outcome=outcome, steps=steps, grades=grades)
+        beside = [*dict.fromkeys(trace.requests)]
+        return SagaReport(saga=trace.saga, outcome=outcome, steps=steps, grades=grades, beside=beside)
 
     async def _build_unfinished_report(self, trace: SagaTrace) -> SagaReport:
         """Report a saga whose end is not in the history. It is `RUNNING` if its workflow or root may still end it."""

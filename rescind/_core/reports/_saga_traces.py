@@ -50,6 +50,7 @@ class SagaTrace:
         report: The report that a rollback stored.
         pivot: The step from which the saga has to go forward, if it is past its pivot.
         grades: The grades that the seal's result lists.
+        requests: The doubtful requests that its steps' results name.
     """
 
     saga: str
@@ -60,6 +61,7 @@ class SagaTrace:
     report: SagaReport | None = None
     pivot: str | None = None
     grades: set[Grade] = field(default_factory=set[Grade])
+    requests: list[str] = field(default_factory=list[str])
 
     @property
     def status(self) -> SagaStatus:
@@ -186,6 +188,8 @@ def _trace_success(trace: SagaTrace, activity: HistoryCall) -> None:
         trace.grades.update(read_grades([*table.root] if table else []))
     elif stored := activity.read_input(*REPORT_ACTIVITIES):
         trace.report = parse_rollback_report(stored.report)
+    elif activity.role and (result := activity.step_result):
+        trace.requests += result.requests
 
 
 def parse_rollback_report(value: object) -> SagaReport | None:

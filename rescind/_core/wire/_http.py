@@ -8,7 +8,9 @@ import http.client
 import importlib
 import selectors
 import sys
-from contextlib import suppress
+from collections.abc import AsyncIterator, Generator, Iterator
+from contextlib import aclosing, contextmanager, suppress
+from dataclasses import dataclass
 from typing import Any
 from weakref import WeakKeyDictionary, WeakSet
 
@@ -20,6 +22,9 @@ _MAX_COPIED_BYTES = 2**20
 
 _unanswered = WeakKeyDictionary[object, SentRequest]()
 """The request of each connection of `http.client`, and of each response of aiohttp, that awaits its status."""
+
+_unread = WeakKeyDictionary[object, SentRequest]()
+"""The request of each response of `http.client` or aiohttp, whose body may still break off."""
 
 _starting = WeakKeyDictionary[object, tuple[bytes, bytes]]()
 """The method of a connection's request, and what it has sent, until the first part of its body is known."""
@@ -34,6 +39,7 @@ def list_standard_seams() -> list[Seam]:
         (connection, "putrequest", _wrap_putrequest),
         (connection, "send", _wrap_send),
         (connection, "getresponse", _wrap_getresponse),
+        (http.client.HTTPResponse, "read", _wrap_read),
     ]
 
 
@@ -95,9 +101,67 @@ def _wrap_getresponse(getresponse: Method) -> Method:
                 _used_sockets.add(connection.sock)
             if request := _unanswered.pop(connection, None):
                 request.status = response.status
+                _unread[response] = request
         return response
 
     return wrapper
+
+
+def _wrap_read(read: Method) -> Method:
+    def wrapper(response: Any, *args: Any, **options: Any) -> Any:
+        request = _unread.get(response)
+        if request is None or response.isclosed():
+            return read(response, *args, **options)
+        with _noting_break(request):
+            data = read(response, *args, **options)
+        # A read of a given size raises nothing if the connection closes before the stated length.
+        if response.isclosed() and response.length:
+            request.note_broken_response()
+        return data
+
+    return wrapper
+
+
+@contextmanager
+def _noting_break(request: SentRequest | None) -> Generator[None]:
+    try:
+        yield
+    except Exception:
+        if request:
+            request.note_broken_response()
+        raise
+
+
+@dataclass(frozen=True, slots=True)
+class _CoreBody:
+    """Passes on the body of httpcore's response to a write, and notes if it breaks off."""
+
+    stream: Any
+    request: SentRequest
+
+    def __iter__(self) -> Iterator[bytes]:
+        with _noting_break(self.request):
+            yield from self.stream
+
+    def close(self) -> None:
+        self.stream.close()
+
+
+@dataclass(frozen=True, slots=True)
+class _AsyncCoreBody:
+    """The same for an asynchronous connection."""
+
+    stream: Any
+    request: SentRequest
+
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        with _noting_break(self.request):
+            async with aclosing(aiter(self.stream)) as parts:
+                async for part in parts:
+                    yield part
+
+    async def aclose(self) -> None:
+        await self.stream.aclose()
 
 
 def list_core_seams(name: str) -> list[Seam]:
@@ -126,7 +190,7 @@ def _note_core_request(request: Any) -> SentRequest | None:
 
 def _note_core_error(sent: SentRequest | None, error: Exception) -> None:
     if sent and type(error).__name__ in ("ConnectionNotAvailable", "LocalProtocolError"):  # it was not sent
-        sent.is_write, sent.target_hash = False, id(sent)
+        sent.is_write, sent.target_hash, sent.path_hash = False, id(sent), None
 
 
 def _wrap_handle_request(handle: Method) -> Method:
@@ -139,6 +203,8 @@ def _wrap_handle_request(handle: Method) -> Method:
             raise
         if sent:
             sent.status = response.status
+            if sent.is_write:
+                response.stream = _CoreBody(response.stream, sent)
         return response
 
     return wrapper
@@ -154,6 +220,8 @@ def _wrap_handle_async_request(handle: Method) -> Method:
             raise
         if sent:
             sent.status = response.status
+            if sent.is_write:
+                response.stream = _AsyncCoreBody(response.stream, sent)
         return response
 
     return wrapper
@@ -165,6 +233,7 @@ def list_aiohttp_seams() -> list[Seam]:
     return [
         (aiohttp.ClientRequest, "send", _wrap_aiohttp_send),
         (aiohttp.ClientResponse, "start", _wrap_aiohttp_start),
+        (aiohttp.ClientResponse, "read", _wrap_aiohttp_read),
     ]
 
 
@@ -189,6 +258,15 @@ def _wrap_aiohttp_start(start: Method) -> Method:
         with suppress(Exception):
             if request := _unanswered.pop(response, None):
                 request.status = response.status
+                _unread[response] = request
         return result
+
+    return wrapper
+
+
+def _wrap_aiohttp_read(read: Method) -> Method:
+    async def wrapper(response: Any) -> Any:
+        with _noting_break(_unread.get(response)):
+            return await read(response)
 
     return wrapper

@@ -1,8 +1,8 @@
 """Decides whether a request is a write, and whether it has an idempotency key.
 
-Every HTTP request is a write, except a GET, HEAD, OPTIONS or CONNECT, a request for an OAuth token, a GraphQL query and
-one of AWS's reads. These tests come from protocols, so no list grows with each provider. A Redis command counts only if
-a repeat doubles it.
+Every HTTP request is a write, except a GET, HEAD, OPTIONS or CONNECT, a request for an OAuth token, a GraphQL query,
+one of AWS's reads, and a request whose path ends in `login` or `search`. These tests come from protocols and
+conventions, so no list grows with each provider. A Redis command counts only if a repeat doubles it.
 """
 
 import re
@@ -23,16 +23,26 @@ _AWS_READ_PREFIXES = ("BatchGet", "Describe", "Get", "List", "Query", "Scan")
 _KEY_NAME = re.compile(r"idempotenc[ey][-_]?(key|token)|(paypal|repeatability)[-_]?request[-_]?id")
 """The names that mean an idempotency key at every provider, in lower case."""
 
-_AWS_KEY_NAME = re.compile(
-    _KEY_NAME.pattern + r"|(client|request|creation)[-_]?token|(client|creator)requestid|callerreference"
-    r"|deduplicationid"
+_AWS_TOKEN_NAME = re.compile(
+    r"(client|request|creation|idempotency)[-_]?token|(client|creator)requestid|callerreference|deduplicationid"
 )
-"""Those, and AWS's names for a key. Elsewhere, such a name can be a credential or only correlate logs."""
+"""AWS's names for a key. Elsewhere, such a name can be a credential or only correlate logs."""
 
-_TOKEN_REQUEST = re.compile(r'grant_type["=]')
+_AWS_KEY_NAME = re.compile(f"{_KEY_NAME.pattern}|{_AWS_TOKEN_NAME.pattern}")
+
+_TOKEN_REQUEST = re.compile(
+    r'grant_type(=|":\s*")(authorization_code|client_credentials|password|refresh_token|urn\b)'
+)
 """A request for an OAuth token, by RFC 6749."""
 
-_GRAPHQL_QUERY = re.compile(r'"query":\s*"(\\n|\s)*(query\b|\{)')
+_GRAPHQL_QUERY = re.compile(r'"query":\s*"(\\n|\s)*(\{|query\s*\w*\s*[({@]|fragment\s+\w+\s+on\b)')
+_GRAPHQL_MUTATION = re.compile(r"\}(\\n|\s)*mutation\b")
+"""A mutation that follows a fragment or a query in the same document."""
+
+_READ_PATH = re.compile(r"/(login|_?search)/?$", re.IGNORECASE)
+
+_RPC_METHOD = re.compile(r'<methodName>([\w.]+)<|"method":\s*"([\w./]+)"')
+"""The operation of XML-RPC or JSON-RPC."""
 
 _EDGE_BYTES = 8192
 
@@ -49,30 +59,52 @@ class Meaning(NamedTuple):
 
     Attributes:
         is_write: Whether it may have an effect.
-        operation: The name of the AWS operation, if the path does not show it.
+        operation: The name of the operation, if the protocol sends all of them to one path.
         key_header: The value of its header for an idempotency key, if it has one.
         has_key: Whether a header, its query or its body names an idempotency key.
+        is_deduplicated: Whether that is a header or one of AWS's tokens. Any other field may only be stored.
     """
 
     is_write: bool
     operation: str = ""
     key_header: str = ""
     has_key: bool = False
+    is_deduplicated: bool = False
 
 
-def read_meaning(method: str, query: str, headers: Mapping[str, str], body: str) -> Meaning:
+def read_meaning(method: str, target: str, headers: Mapping[str, str], body: str) -> Meaning:
     """Judge an HTTP request. Its method is in capitals, and the names of its headers are in lower case."""
     if method in _READ_METHODS:
         return Meaning(is_write=False)
     is_aws = _AWS_SIGNATURE_HEADER in headers
-    operation = _find_aws_operation(headers, body) if is_aws else ""
-    is_read = (
-        operation.startswith(_AWS_READ_PREFIXES) or _TOKEN_REQUEST.search(body) or _GRAPHQL_QUERY.search(body)
-    )
+    path, _, query = target.partition("?")
+    if is_aws:
+        operation = _find_aws_operation(headers, body)
+        is_read = operation.startswith(_AWS_READ_PREFIXES)
+    else:
+        operation = _find_rpc_operation(headers, body)
+        is_read = _is_login_or_query(path, body)
     key_name = _AWS_KEY_NAME if is_aws else _KEY_NAME
     key_header = next((value for name, value in headers.items() if key_name.search(name)), "")
     has_key = bool(key_header or key_name.search(f"{query} {body}".lower()))
-    return Meaning(not is_read, operation, key_header, has_key)
+    is_deduplicated = bool(key_header) or (
+        is_aws and _AWS_TOKEN_NAME.search(f"{query} {body}".lower()) is not None
+    )
+    return Meaning(not is_read, operation, key_header, has_key, is_deduplicated)
+
+
+def _is_login_or_query(path: str, body: str) -> bool:
+    if _GRAPHQL_QUERY.search(body):
+        return not _GRAPHQL_MUTATION.search(body)
+    return bool(_READ_PATH.search(path) or _TOKEN_REQUEST.search(body))
+
+
+def _find_rpc_operation(headers: Mapping[str, str], body: str) -> str:
+    """Read the operation from a request of SOAP, XML-RPC or JSON-RPC."""
+    if "soapaction" in headers or "soap+xml" in headers.get("content-type", ""):
+        return headers.get("soapaction", headers.get("content-type", ""))  # SOAP 1.2 has it in the type
+    method = _RPC_METHOD.search(body) if '"jsonrpc"' in body or "<methodCall>" in body else None
+    return method[1] or method[2] if method else ""
 
 
 def _find_aws_operation(headers: Mapping[str, str], body: str) -> str:

@@ -1,8 +1,9 @@
 """The requests of one call of a step or compensation, and the doubts that they raise.
 
-A request is *lost* if it was sent and got no response, a 502 or a 504, or a 500 after which it was sent again. The
-*main write* is one that contains the step's key, or else the call's only write. Any other POST may only have logged in
-or searched, so a doubt about it sends no alert of its own.
+A request is *lost* if it was sent and got no whole response, a 502 or a 504, or a 500 after which it was sent again. A
+503 is not, because clients resend after it in ordinary traffic, and it seldom follows a write. The *main write* is
+one that contains the step's key, or else the call's only write. Any other POST may only have logged in or searched,
+so a doubt about it sends no alert of its own.
 
 1. If a call ends with its main write lost, or with a failed repeat of it, its decline proves nothing.
 2. If a lost write without an idempotency key is sent again, it may have taken effect twice.
@@ -24,6 +25,8 @@ from rescind._core.wire._senders import Stack, capture_stack, describe_sender
 _MAX_REQUESTS = 1000
 _MAX_NAMED_REQUESTS = 5
 
+_LOST_STATUSES = (None, 502, 504)
+
 _REPLAYED_STATUSES = (400, 402, 404)
 """A provider with idempotency keys gives every copy of a request this answer, or none."""
 
@@ -35,20 +38,22 @@ class SentRequest:
     Attributes:
         method: The HTTP method, or the Redis command.
         host: The host, perhaps with its port.
-        operation: The name of an AWS operation.
+        operation: See `Meaning`.
         target_hash: Equal for a request and its repeat.
+        path_hash: Also equal if the repeat has another host or query, as after a failover or with a new signature.
         is_write: Whether it may have an effect.
         is_http: False for Redis.
-        has_key: Whether it has a field for an idempotency key.
+        has_key: Whether it has an idempotency key that its provider is known to use.
         names_step: Whether it contains the step's key.
         stack: The calls that sent a write.
-        status: The status of its response, or None while it has none.
+        status: The status of its response, or None while it has none, and if a success has broken off.
     """
 
     method: str
     host: str
     operation: str = ""
     target_hash: int
+    path_hash: int | None = None
     is_write: bool
     is_http: bool = True
     has_key: bool = False
@@ -65,6 +70,21 @@ class SentRequest:
     def pattern(self) -> str:
         """The entry of `ignored_requests` for the requests that this code sends to this host."""
         return f"{self.method} {self.host} in {describe_sender(self.stack, self.operation).mark}"
+
+    def note_broken_response(self) -> None:
+        """Count the request as lost, because its client could not read the body of a success."""
+        if self.has_succeeded:
+            self.status = None
+
+    def is_failover_of(self, earlier: SentRequest) -> bool:
+        """Return whether the same code has sent this write to another host or query after a lost one."""
+        if (
+            self.path_hash is None
+            or self.path_hash != earlier.path_hash
+            or earlier.status not in _LOST_STATUSES
+        ):
+            return False
+        return describe_sender(self.stack, "").line == describe_sender(earlier.stack, "").line
 
     @property
     def has_succeeded(self) -> bool:
@@ -130,15 +150,17 @@ class RequestLog:
         """Note a request. The names of its headers are in lower case."""
         text = cut_middle(body).decode("latin-1")
         host = headers.get("host", "")
-        path, _, query = target.removeprefix(f"http://{host}").partition("?")  # a proxy gets the whole URL
-        meaning = read_meaning(method, query, headers, text)
+        target = target.removeprefix(f"http://{host}")  # a proxy gets the whole URL
+        path = target.partition("?")[0]
+        meaning = read_meaning(method, target, headers, text)
         request = SentRequest(
             method=method,
             host=host,
             operation=meaning.operation,
             target_hash=hash((method, host, target, meaning.operation, meaning.is_write)),
+            path_hash=hash((method, path, meaning.operation)) if meaning.is_write else None,
             is_write=meaning.is_write,
-            has_key=meaning.has_key,
+            has_key=meaning.is_deduplicated,
             names_step=meaning.is_write and self._is_key_in(target, text, *headers.values()),
             stack=capture_stack() if meaning.is_write else (),
         )
@@ -207,9 +229,8 @@ class RequestLog:
             return None
         # A counter in Redis, such as a metric, does not keep an HTTP request from being the only write.
         has_command = not all(each.is_http for each in writes)
-        targets = {
-            each.target_hash for each in [*self._requests] if each.is_write and (each.is_http or has_command)
-        }
+        sent = (each.request for each in self._list_exchanges())
+        targets = {each.target_hash for each in sent if each.is_write and (each.is_http or has_command)}
         named = [*{each.pattern: each for each in writes}.values()][:_MAX_NAMED_REQUESTS]
         return Doubt(
             names=tuple(dict.fromkeys(each.name for each in named)),
@@ -225,8 +246,12 @@ class RequestLog:
         exchanges = dict[SentRequest, _Exchange]()
         unfinished = dict[int, SentRequest]()
         for request in [*self._requests]:  # another thread may still add one
-            lost = int(request.status in (None, 502, 504))
-            if earlier := unfinished.pop(request.target_hash, None):
+            lost = int(request.status in _LOST_STATUSES)
+            earlier = unfinished.get(request.target_hash) or next(
+                filter(request.is_failover_of, unfinished.values()), None
+            )
+            if earlier:
+                del unfinished[earlier.target_hash]
                 lost += exchanges.pop(earlier).lost + (earlier.status == 500)
             if not request.has_succeeded:
                 unfinished[request.target_hash] = request

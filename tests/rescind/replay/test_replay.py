@@ -6,11 +6,14 @@ import shutil
 import signal
 import subprocess
 import sys
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 from temporalio.client import Client, WorkflowFailureError
+from temporalio.common import PinnedVersioningOverride, WorkerDeploymentVersion
+from temporalio.service import RPCError
 
 from rescind.cli import ExitCode
 from tests.docs.pages import replace_text
@@ -194,3 +197,32 @@ def test_script_of_the_earlier_manual_still_finds_a_broken_workflow(shop):
         source.write("if not workflow.unsafe.in_sandbox():\n    PLUGIN = RescindPlugin()\n")
     done = shop.run("replay.py", "orders")
     assert (done.returncode, done.stdout.splitlines()[-2]) == (1, "first does not replay"), done.stderr
+
+
+@pytest.mark.ci
+async def test_workflow_that_is_pinned_to_another_build_is_skipped_and_counted(shop):
+    program = (HERE / "pinned_worker.py.txt").read_text()
+    for build in ("v1", "v2"):
+        (shop.folder / f"{build}.py").write_text(program.replace("BUILD_ID", build))
+    address, namespace = shop.environment["TEMPORAL_ADDRESS"], shop.environment["TEMPORAL_NAMESPACE"]
+    client = await Client.connect(address, namespace=namespace)
+    pinned = PinnedVersioningOverride(WorkerDeploymentVersion("shop", "v1"))
+
+    async def has_started():
+        with suppress(RPCError):  # the server does not know the version until its worker polls
+            await client.start_workflow("Wait", id="pinned", task_queue="pinned", versioning_override=pinned)
+            return True
+        return False
+
+    async def is_listed():
+        return (await client.count_workflows("WorkflowType = 'Wait'")).count == 1
+
+    with kill_on_exit(start([sys.executable, "v1.py"], shop.environment, cwd=shop.folder)):
+        await until(has_started)
+        await client.get_workflow_handle("pinned").execute_update("ping")
+        await until(is_listed)
+    results = [json.loads(shop.replay("--json", f"{build}.py").stdout)[0] for build in ("v1", "v2")]
+    assert [(each["replayed"], each["pinned"], each["broken"]) for each in results] == [
+        (1, 0, []),
+        (0, 1, []),
+    ]

@@ -9,7 +9,7 @@ import pytest
 from temporalio import workflow
 from temporalio.worker import Replayer, Worker
 
-from rescind import RescindPlugin
+from rescind import RescindPlugin, get_saga_report
 from rescind._core._timings import TIMINGS
 from rescind._core.saga import _local_activities
 from tests.rescind import toy_world
@@ -20,7 +20,9 @@ from tests.rescind.saga.scripted import (
     FAIL,
     FINAL_COMMIT,
     WORKER,
+    Script,
     Scripted,
+    ScriptedWithoutHandlers,
     catch,
     firm_step,
     get_outcome,
@@ -31,7 +33,7 @@ from tests.rescind.saga.scripted import (
     start,
     step,
 )
-from tests.rescind.sagas import Handle, Sagas, until_called
+from tests.rescind.sagas import Handle, Sagas, hold_ledger_call, until_called
 from tests.rescind.toy_world import TOOLS, World
 from tests.support.app import define_client
 
@@ -276,3 +278,18 @@ async def test_reset_of_an_undone_saga_closes_despite_concurrent_quick_steps(
     assert (await get_outcome(reset), world.log) == ("SagaTakenOver", calls)
     replayer = Replayer(workflows=[Scripted], plugins=[RescindPlugin(TOOLS, ledger="dbname=never_opened")])
     await replayer.replay_workflow(await reset.fetch_history())
+
+
+@pytest.mark.parametrize("key", [None, "k"])
+async def test_cancellation_that_discards_the_task_of_a_local_commit_comes_too_late(
+    sagas: Sagas, world: World, monkeypatch: pytest.MonkeyPatch, key: str | None
+) -> None:
+    reached, released = hold_ledger_call(monkeypatch, "promote")
+    script = Script(world=world.name, instructions=[saga(step("a"), ["commit", True], key=key)])
+    handle = await sagas.start(ScriptedWithoutHandlers.run, script)
+    await reached.wait()
+    await handle.cancel()
+    released.set()
+    await handle.result()
+    assert "workflow_task_failed" in await sagas.events(handle)
+    assert (world.log, (await get_saga_report(handle, key=key)).status) == (["make a"], "done")

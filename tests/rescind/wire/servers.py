@@ -13,6 +13,9 @@ from typing import Any
 LOST = "lost"
 """The write is made, and the connection is closed without a response."""
 
+CUT = "cut"
+"""The write is made, and the connection is closed in the middle of the response's body."""
+
 
 class Api(ThreadingHTTPServer):
     """Answers each path from a script, and then with 200. `writes` has the bodies that have had an effect."""
@@ -42,16 +45,17 @@ class _Handler(BaseHTTPRequestHandler):
                 break
         script = self.server.script[self.path]
         status = script.pop(0) if script else 200
-        if status in (200, 500, 504, LOST):
+        if status in (200, 500, 504, LOST, CUT):
             self.server.writes[self.path].append(body.decode())
         if status == LOST:
             self.close_connection = True
             return
         answer = json.dumps({"MessageId": "1", "error": {"message": "no"}}).encode()
-        self.send_response(status)
+        self.send_response(200 if status == CUT else status)
         self.send_header("content-length", str(len(answer)))
         self.end_headers()
-        self.wfile.write(answer)
+        self.wfile.write(answer[:5] if status == CUT else answer)
+        self.close_connection |= status == CUT
 
     do_GET = do_PUT = do_POST  # noqa: N815  (the names of `http.server`)
 

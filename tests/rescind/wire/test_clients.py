@@ -19,12 +19,12 @@ import responses
 from rescind._core.wire import _watching
 from rescind._core.wire._request_log import RequestLog
 from rescind._core.wire._watching import watch_requests
-from tests.rescind.wire.servers import LOST
+from tests.rescind.wire.servers import CUT, LOST
 
 
 async def post_with_aiohttp(url, body):
-    async with aiohttp.ClientSession() as client, client.post(url, data=body):
-        pass
+    async with aiohttp.ClientSession() as client, client.post(url, data=body) as response:
+        await response.read()
 
 
 async def post_with_async_httpx(url, body):
@@ -54,7 +54,7 @@ SENDERS = {
     "httpx": lambda url, body: httpx.post(url, content=body, trust_env=False, verify=False),
     "requests": post_with_requests,
     "urllib": lambda url, body: (
-        urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, body).close()
+        urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, body).read()
     ),
     "tunnel": post_through_tunnel,
 }
@@ -66,11 +66,12 @@ async def send(client, url, body):
 
 
 @pytest.mark.parametrize("client", SENDERS)
-async def test_lost_request_and_its_repeat_are_both_seen(api, client):
-    api.script["/pay"] = [LOST]
+@pytest.mark.parametrize("loss", [LOST, CUT])
+async def test_lost_request_and_its_repeat_are_both_seen(api, client, loss):
+    api.script["/pay"] = [loss]
     with watch_requests(log := RequestLog(key="rsc-1")):
         for _ in range(2):
-            with suppress(OSError, httpx.TransportError, aiohttp.ClientError):
+            with suppress(OSError, httpx.TransportError, aiohttp.ClientError, http.client.IncompleteRead):
                 await send(client, f"{api.url}/pay", b"rsc-1")
     assert api.writes["/pay"] == ["rsc-1"] * 2
     assert [(each.status, each.names_step) for each in log._requests] == [(None, True), (200, True)]

@@ -6,12 +6,12 @@ from rescind._core.wire._meanings import find_doubling_command, read_meaning
 from rescind._core.wire._request_log import RequestLog
 
 KEY = "rsc-17"
-HEADERS = {"keyed": {"idempotency-key": "hashed"}}
-BODIES = {"own": KEY, "token": "grant_type=client_credentials"}
+HEADERS = {"keyed": {"idempotency-key": "hashed"}, "node": {"host": "shop-2"}, "soap": {"soapaction": "Get"}}
+BODIES = {"own": KEY, "token": "grant_type=client_credentials", "field": "idempotency_key=1"}
 
 
 def record(script: str, ignored=()) -> RequestLog:
-    """Each request is `METHOD/path:status`, perhaps with `:own` if it has the step's key, `:keyed` or `:token`."""
+    """Each request is `METHOD/path:status`, perhaps followed by a key of `HEADERS` or `BODIES`."""
     log = RequestLog(ignored, KEY)
     for request in script.split():
         endpoint, status, trait = [*request.split(":"), ""][:3]
@@ -33,7 +33,7 @@ def rate(doubt) -> str:
         ("POST/pay:504", "main"),
         ("POST/pay:lost POST/pay:409", "main"),
         ("POST/pay:500 POST/pay:400", "main"),
-        ("POST/login:200 POST/pay:lost:own", "main"),
+        ("POST/session:200 POST/pay:lost:own", "main"),
         ("POST/token:200:token POST/pay:lost", "main"),
         ("POST/pay:500", "none"),
         ("POST/pay:429 POST/pay:402", "none"),
@@ -53,6 +53,12 @@ def test_decline_proves_nothing_after_a_lost_main_write(script, doubt):
         ("PATCH/pay:502 PATCH/pay:lost", "main"),
         ("POST/pay:500 POST/pay:201", "main"),
         ("POST/ask:500 POST/ask:200 POST/pay:200", "other"),
+        ("POST/pay:lost POST/pay:200:node", "main"),
+        ("POST/pay?at=1:504 POST/pay?at=2:200", "main"),
+        ("POST/pay:lost:field POST/pay:200:field", "main"),
+        ("POST/pay:500 POST/pay:200:node", "none"),
+        ("POST/rpc:500:soap POST/rpc:200", "none"),
+        ("POST/search:lost:own POST/search:200:own POST/pay:200", "none"),
         ("POST/pay:503 POST/pay:200", "none"),
         ("POST/pay:lost POST/pay:409", "none"),
         ("POST/line:200 POST/line:200", "none"),
@@ -71,7 +77,9 @@ def test_write_that_is_lost_and_sent_again_may_be_doubled(script, doubt):
         ("POST/bill:201 GET/bill:429", 429, "main"),
         ("GET/bill:404 POST/bill:201 GET/state:503", 503, "main"),
         ("POST/bill:201", "unsent", "main"),
-        ("POST/login:200 POST/pay:422", 422, "other"),
+        ("POST/session:200 POST/pay:422", 422, "other"),
+        ("POST/rpc:200:soap POST/rpc:429", 429, "other"),
+        ("POST/login:200 GET/stock:429", 429, "none"),
         ("POST/pay:200", None, "none"),  # a decline inside a 200
         ("POST/pay:402 POST/track:200", None, "none"),
         ("POST/token:200:token POST/pay:402", 402, "none"),
@@ -81,16 +89,20 @@ def test_error_does_not_answer_the_writes_before_it(script, error, doubt):
     assert rate(record(script).find_earlier_write({error}, is_unsent=error == "unsent")) == doubt
 
 
-@pytest.mark.parametrize("pattern", ["POST shop/login", "POST */login", "* shop/log*"])
+@pytest.mark.parametrize("pattern", ["POST shop/session", "POST */session", "* shop/sess*"])
 def test_ignored_request_leaves_the_other_as_the_only_write(pattern):
-    assert rate(record("POST/login:200 POST/pay:lost", [pattern]).find_lost_write()) == "main"
+    assert rate(record("POST/session:200 POST/pay:lost", [pattern]).find_lost_write()) == "main"
 
 
 @pytest.mark.parametrize(
     ("headers", "body", "is_write"),
     [
         ({}, '{"query": "\\n query Stock { id }"}', False),
+        ({}, '{"query": "fragment F on Item { id } query { ...F }"}', False),
+        ({}, '{"query": "fragment F on Item { id } mutation { order }"}', True),
         ({}, '{"query": "mutation { order }"}', True),
+        ({}, '{"query": "query about my invoice"}', True),
+        ({}, '{"grant_type": "ISO"}', True),
         ({"x-amz-date": "1", "x-amz-target": "DynamoDB.GetItem"}, "", False),
         ({"x-amz-date": "1"}, "Action=DescribeInstances", False),
         ({"x-amz-date": "1"}, "Action=Publish", True),

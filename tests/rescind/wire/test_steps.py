@@ -76,10 +76,11 @@ def shop(app: App, api: Api) -> Shop:
     return Shop(app, api)
 
 
-async def test_message_that_boto3_resends_is_reported_as_a_possible_duplicate(shop: Shop):
+@pytest.mark.parametrize("fail", [True, False])
+async def test_message_that_boto3_resends_is_reported_as_a_possible_duplicate(shop: Shop, fail):
     shop.api.script["/"], sqs = [LOST], shop.connect_to_sqs()
     shop.declare(lambda: sqs.send_message(QueueUrl="payouts", MessageBody="ada")["MessageId"], lambda: None)
-    _, report = await shop.run(fail=True, alerts=1)
+    _, report = await shop.run(fail=fail, alerts=1)
     [alert] = shop.pager.alerts
     assert (len(shop.api.writes["/"]), alert.severity) == (2, "high")
     assert f"POST {shop.api.host} at test_steps.py:" in alert.text

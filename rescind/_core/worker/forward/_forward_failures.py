@@ -50,6 +50,7 @@ from rescind._core.contract._models import Call, Repeat
 from rescind._core.ledger._errors import EffectFenced, LedgerError
 from rescind._core.ledger._requests import FinishRequest
 from rescind._core.protocol._evidence import Finding
+from rescind._core.protocol._formatting import truncate_text
 from rescind._core.protocol._states import RecordState
 from rescind._core.wire._request_log import Doubt
 from rescind._core.worker.coordination._step_notices import report_earlier_write, report_overruled_error
@@ -67,6 +68,8 @@ from rescind._core.worker.runtime._runtime import is_late_return
 from rescind._core.worker.runtime._threads import wait_for_threads
 from rescind.evidence import REFUSED, UNKNOWN, Evidence, Refused, Unproven, classify_error
 from rescind.evidence._classification import AttemptOutcome, StatedEvidence, run_classifier
+
+_MAX_QUOTED_CHARS = 120
 
 _MAX_RECORDED_ERRORS = 10
 """A step keeps the types of this many errors, for the advice in an alert. Its retries may be unlimited."""
@@ -157,6 +160,8 @@ async def _record_and_raise(
 
     reason = f"{_failures.get_tool_error_type(error)}: {_failures.truncated_message(error)}"
     if doubt := classified.withdrawn_by:
+        # An alert shows only the start of a reason, and an SDK's message can quote a whole response.
+        reason = truncate_text(reason, _MAX_QUOTED_CHARS)
         reason += f" (this does not show what became of {', '.join(doubt.names)}. {doubt.remedy})"
     facts |= _describe_error_for_advice(state, error, classified)
     finished = await state.record_outcome(

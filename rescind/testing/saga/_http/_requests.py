@@ -73,7 +73,7 @@ class Request:
         parts = urlsplit(str(url))
         text = _to_text(body)
         fields = {_to_text(name).lower(): _to_text(value) for name, value in headers.items()}
-        meaning = read_meaning(method.upper(), parts.query, fields, text)
+        meaning = read_meaning(method.upper(), f"{parts.path}?{parts.query}", fields, text)
         return cls(
             method=method.upper(),
             host=parts.netloc,
