@@ -24,7 +24,7 @@ _LOCATION = re.compile(r"[~.]*(?:/[a-z0-9_.-]+){2,}/?|[\w.~-]*(?:/[\w.-]+)+\.[a-
 """A path or a URL. A key in Base64 may also have slashes, but it has capitals and no dot."""
 _SHORT_WORD = r"[A-Za-z][a-z]{0,10}"
 _PLAIN_WORDS = re.compile(rf"{_SHORT_WORD}(?:[_.-]{_SHORT_WORD})?")
-_SECRET_KEY_KIND = re.compile(r"API|ACCESS|AUTH|CRYPT|MASTER|PRIVATE|SECRET|SIGN")
+_SECRET_KEY_KIND = re.compile(r"API|APP_KEY|ACCESS|AUTH|CRYPT|HMAC|JWT|LICENSE|MASTER|PRIVATE|SECRET|SIGN")
 _SECRET_ENDING = re.compile(r"(?:TOKEN|SECRETS?|PASS(?:WORD|WD|PHRASE)?|_PWD|(?:^|_)PAT|CREDENTIALS?)$")
 _HOST_OR_EMAIL = re.compile(r"(?:[\w.+-]+@)?(?:[a-z0-9-]{1,30}\.)+[a-z]{2,12}(?::\d+)?")
 """A token can have dots too, but it has capitals or longer parts."""
@@ -91,7 +91,15 @@ def redact_message(text: str) -> str:
 
 def redact_worker_secrets(text: str) -> str:
     """Like `redact_message`, but only for the secrets in the environment, which are quick to find in a long text."""
-    return redact_secrets_in_text(text) if is_rescind_activity.get() else text
+    if not is_rescind_activity.get():
+        return text
+    for name, secret in _list_secrets(tuple(os.environ.items())):
+        # A program may read an error's code, so a plain word inside a longer one counts as a coincidence.
+        if _PLAIN_WORDS.fullmatch(secret) and secret in text:
+            text = re.sub(rf"(?<!\w){re.escape(secret)}(?!\w)", f"[{name.upper()}]", text)
+        else:
+            text = text.replace(secret, f"[{name.upper()}]")
+    return text
 
 
 def list_placeholders() -> set[str]:
@@ -199,12 +207,7 @@ def _find_webhook_paths(name: str, value: str) -> Iterator[str]:
 def _replace_secrets(data: JsonValue, secrets: Sequence[tuple[str, str]]) -> JsonValue:
     if isinstance(data, str):
         for name, value in secrets:
-            if value not in data:
-                continue
-            if _PLAIN_WORDS.fullmatch(value):  # inside a longer word, it is a coincidence
-                data = re.sub(rf"(?<!\w){re.escape(value)}(?!\w)", f"[{name.upper()}]", data)
-            else:
-                data = data.replace(value, f"[{name.upper()}]")
+            data = data.replace(value, f"[{name.upper()}]")
         return data
     if isinstance(data, list):
         return [_replace_secrets(item, secrets) for item in data]

@@ -226,7 +226,7 @@ def _combine_reports(sagas: Sequence[_FoundSaga]) -> SagaReport | None:
         call for saga in sagas if saga.report.outcome is not Outcome.COMPLETED for call in saga.report.beside
     ]
     last = undone[-1] if undone else committed[-1]
-    last = last.model_copy(update={"beside": beside, "grades": grades})
+    last = last.model_copy(update={"beside": beside if undone else [*beside, *last.beside], "grades": grades})
     if not (committed and undone):
         return last
 

@@ -211,6 +211,8 @@ def test_plain_setting_stays_readable(
         ("TOKEN_PROD", "eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiIxIn0.dozjgNryP4J3jVmNHl0w5N"),
         ("DB_PASSWORD_PROD", "Summer2024!"),
         ("MAIL_API_KEY", "correct-horse"),
+        ("JWT_KEY", "my-super-secret-jwt-key"),
+        ("DB_PASSWORD", "swordfish"),
         ("SMTP_PASS", "admin@acme.com"),
         ("GITHUB_PAT", "token.acme.com"),
     ],
@@ -219,4 +221,4 @@ def test_secret_that_resembles_a_plain_setting_is_masked(
     monkeypatch: pytest.MonkeyPatch, name: str, value: str
 ) -> None:
     monkeypatch.setenv(name, value)
-    assert redact_secrets(f"<{value}>") == f"<[{name}]>"
+    assert redact_secrets(f"mysql -p{value}") == f"mysql -p[{name}]"

@@ -139,7 +139,7 @@ async def test_rate_limit_after_the_main_write_does_not_repeat_that_write(shop: 
 
 async def test_decline_after_another_write_is_listed_until_the_printed_remedy_is_pasted(shop: Shop):
     def charge() -> None:
-        shop.post("/s3cret/login")
+        shop.post("/s3cret/session")
         try:
             shop.post("/charges")
         except httpx.HTTPStatusError:

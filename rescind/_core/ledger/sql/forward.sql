@@ -49,17 +49,17 @@ $$;
 
 -- Whether an equal call of the workflow ID is left to an operator. A loop that tries again makes a new step, in this
 -- saga or in another, and nothing could take a second payout back. A stuck step is known to have taken effect, so it
--- counts only in its own execution, and only unless an explicit key says that this saga is other work.
-create or replace function has_unresolved_equal(saga_id text, request_digest text, other_digests jsonb) returns boolean
-language plpgsql stable as $$
+-- counts only in its own run, and only unless an explicit key says that this saga is other work.
+create or replace function has_unresolved_equal(saga_id text, run text, request_digest text, other_digests jsonb)
+returns boolean language plpgsql stable as $$
 declare
     has_explicit_key boolean := coalesce(key_of(saga_id), '+') not like '+%';
 begin
     return exists (
-        select from effect
+        select from effect as e
         where stage = 'unresolved' and is_under(saga, workflow_of(saga_id)) and workflow_of(saga) = workflow_of(saga_id)
           and (digest = request_digest or other_digests ? digest)
-          and (state = 'in_doubt' or (unkeyed_id(saga) = unkeyed_id(saga_id) and not has_explicit_key)));
+          and (state = 'in_doubt' or (calling_run(e) = run and not has_explicit_key)));
 end $$;
 
 -- Record an attempt before it makes its call. `place` is the step's position in the saga, `ttl` the seconds in which
@@ -142,7 +142,7 @@ begin
     end if;
 
     if old_step.key is null and options ? 'rejects_equal_call' then
-        if has_unresolved_equal(saga_id, request_digest, options -> 'digests') then
+        if has_unresolved_equal(saga_id, run, request_digest, options -> 'digests') then
             return rejection('equal_call_unresolved', 'effect', 'absent');
         end if;
     end if;

@@ -3,6 +3,7 @@
 from contextlib import suppress
 
 import pytest
+from temporalio import workflow
 from temporalio.exceptions import FailureError
 
 from rescind import Saga
@@ -78,4 +79,22 @@ async def test_message_that_stayed_after_a_rollback_does_not_fail_the_next_order
     declare_payout()
     async with books.serve(app):
         assert await get_outcome(await app.start(order_twice)) == "ordered"
+    assert books.payouts == {"ada": 2}
+
+
+async def test_message_that_stayed_does_not_fail_the_order_of_the_next_run(app):
+    async def order():
+        is_next_run = workflow.info().continued_run_id is not None
+        with suppress(FailureError):
+            async with Saga(approved=[Books.pay_out]) as saga:
+                await call(Books.pay_out, "ada")
+                if is_next_run:
+                    await saga.commit(final=True)
+                    return "ordered"
+        return "refused" if is_next_run else workflow.continue_as_new()
+
+    books = Books()
+    declare_payout()
+    async with books.serve(app):
+        assert await app.run(order) == "ordered"
     assert books.payouts == {"ada": 2}
