@@ -27,7 +27,6 @@ from rescind._operator._connection import Server
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._mcp_changes import run_upstream_worker
 from rescind._operator._submit import send_resolution
-from rescind._operator._unresolved import is_unrepeated
 from rescind.ledger import Ledger
 from rescind.reconciliation import Action
 
@@ -44,20 +43,30 @@ class RetryTarget:
     includes_refused: bool = False
 
     @property
-    def is_refused(self) -> bool:
-        """Whether its undo was refused, and `includes_refused` therefore decides whether it is retried."""
-        return classify_step(self.effect) is Case.REFUSED and not (
-            self.effect.hold or self.effect.is_being_retried
-        )
+    def skipped_for(self) -> str | None:
+        """Why the step is left alone, or None. The preview asks this, and the run asks again at the step's turn."""
+        return "its undo was refused" if self.is_refused and not self.includes_refused else self._obstacle
 
     @property
-    def skipped_for(self) -> str | None:
-        """Why the step is left alone, or None."""
-        if self.effect.is_being_retried:
+    def is_refused(self) -> bool:
+        """Whether its undo was refused, and `includes_refused` therefore decides whether it is retried."""
+        return classify_step(self.effect) is Case.REFUSED and not self._obstacle
+
+    @property
+    def _obstacle(self) -> str | None:
+        effect = self.effect
+        if effect.is_being_retried:
             return "another retry is in progress"
-        if may_be_undone_already(self.effect):
-            return "its compensation got no answer and may have worked, so it needs a decision of its own"
-        return "its undo was refused" if self.is_refused and not self.includes_refused else None
+        if effect.hold:
+            return f"it is {effect.hold.text}"
+        doubts = {
+            "its undo was not repeated": effect.is_unrepeated,
+            "it was resolved although the lookup still found its effect": effect.is_disputed,
+            "it was reopened": effect.is_reopened,  # for example, to check a manual refund again
+            "its compensation got no answer and may have worked": may_be_undone_already(effect),
+        }
+        doubt = next((text for text, applies in doubts.items() if applies), None)
+        return doubt and f"{doubt}, so it needs a decision of its own"
 
     @property
     def step(self) -> str:
@@ -77,15 +86,18 @@ async def list_retry_targets(
     search = SagaSearch(ledger)
     targets = list[RetryTarget]()
     for saga in await search.describe(await search.list_unresolved_ids(f"{namespace_id}/", tool)):
-        unresolved = await ledger.open_effects(saga.id, _MAX_STEPS_PER_SAGA, with_retried=True)
-        # A step that has failed past the pivot has no undo or lookup to repeat.
-        effects = [effect for effect in unresolved.effects if not effect.has_failed] if unresolved else []
         targets += [
             RetryTarget(saga.id, saga.reference, effect, includes_refused)
-            for effect in effects
+            for effect in await _read_open_effects(ledger, saga.id)
             if effect.tool == tool
         ]
     return targets
+
+
+async def _read_open_effects(ledger: Ledger, saga: str) -> list[OpenEffect]:
+    """Return the steps that need an operator. One that has failed past the pivot has no undo or lookup to repeat."""
+    found = await ledger.open_effects(saga, _MAX_STEPS_PER_SAGA, with_disputed=True, with_retried=True)
+    return [effect for effect in found.effects if not effect.has_failed] if found else []
 
 
 def format_retry_title(tool: str, targets: Sequence[RetryTarget]) -> str:
@@ -169,27 +181,16 @@ class BulkRetry(BulkRun[RetryTarget]):
 
     async def _send(self, target: RetryTarget) -> BulkResult[RetryTarget]:
         """Send a retry. The ledger says whether the step is cleared, because an automatic retry may come first."""
-        if target.effect.is_reopened:  # for example, it was refunded by hand and is being checked again
-            return BulkResult(target, "unresolved", "it was reopened, so it needs a decision of its own")
-        known = self._views.get(asyncio.current_task())
-        view = known if known and known.id == target.saga else await self._ledger.show(target.saga)
-        state = (await self._ledger.effect_states([target.effect.key])).get(target.effect.key)
-        if view is None or state is None:
-            return BulkResult(target, "unresolved", "The ledger no longer has this saga.")
-        self._views[asyncio.current_task()] = view
-        if is_unrepeated(view, target.step):
-            return BulkResult(
-                target, "unresolved", "its undo was not repeated, so it needs a decision of its own"
-            )
-        if state not in OUTSTANDING_STATES:
-            return BulkResult(target, "cleared", f"already {state.value}")
-        if not state.is_unresolved:
-            return BulkResult(target, "unresolved", "Not sent, because another retry is in progress.")
-        if hold := next((row.hold for row in view.effects if row.key == target.effect.key), None):
-            return BulkResult(target, "unresolved", f"Not sent, because it is {hold.text}.")
         current = await self._read_again(target)
+        if current is None:
+            return await self._report(target, None)
         if current.skipped_for:
             return BulkResult(target, "unresolved", f"Skipped, because {current.skipped_for}.")
+        known = self._views.get(asyncio.current_task())
+        view = known if known and known.id == target.saga else await self._ledger.show(target.saga)
+        if view is None:
+            return await self._report(target, None)
+        self._views[asyncio.current_task()] = view
         decision = {"step": target.step, "is_bulk": True, **self._author}
         try:
             async with run_upstream_worker(view.id, lock=True):
@@ -198,14 +199,18 @@ class BulkRetry(BulkRun[RetryTarget]):
             if stopped.code is ExitCode.UNREACHABLE:
                 raise
             message = str(stopped)
-        state = (await self._ledger.effect_states([target.effect.key])).get(target.effect.key, state)
-        is_listed = state in OUTSTANDING_STATES or is_unrepeated(
-            await self._ledger.show(view.id), target.step
-        )
-        return BulkResult(target, "unresolved" if is_listed else "cleared", message)
+        return await self._report(target, message)
 
-    async def _read_again(self, target: RetryTarget) -> RetryTarget:
-        """Return the step as it is now, because an automatic retry may have run since the preview."""
-        saga = await self._ledger.open_effects(target.saga, _MAX_STEPS_PER_SAGA, with_retried=True)
-        effects = (effect for effect in (saga.effects if saga else ()) if effect.key == target.effect.key)
-        return replace(target, effect=next(effects, target.effect))
+    async def _report(self, target: RetryTarget, reply: str | None) -> BulkResult[RetryTarget]:
+        """Return the step's outcome. `reply` is the worker's, or None if the step no longer needed a retry."""
+        state = (await self._ledger.effect_states([target.effect.key])).get(target.effect.key)
+        if state is None:
+            return BulkResult(target, "unresolved", "The ledger no longer has this saga.")
+        if state in OUTSTANDING_STATES or await self._read_again(target):
+            return BulkResult(target, "unresolved", reply or f"Not sent, because it is now {state.value}.")
+        return BulkResult(target, "cleared", reply or f"already {state.value}")
+
+    async def _read_again(self, target: RetryTarget) -> RetryTarget | None:
+        """Return the step as it is now, or None if it needs no operator. It may have changed since the preview."""
+        effects = await _read_open_effects(self._ledger, target.saga)
+        return next((replace(target, effect=each) for each in effects if each.key == target.effect.key), None)

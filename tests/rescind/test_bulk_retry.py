@@ -53,3 +53,20 @@ async def test_step_is_judged_when_its_turn_comes_and_no_lost_call_is_vouched_fo
 
     assert (len(results), len(sent)) == (1, is_sent)
     assert not any(facts.get("unknown_undo", {}).get("is_retry_allowed") for facts in sent)
+
+
+@pytest.mark.parametrize("decisions", [(OperatorAction.WAIVE, OperatorAction.REOPEN), (OperatorAction.HOLD,)])
+async def test_preview_skips_a_step_for_the_same_reason_as_the_run(ledger: Ledger, decisions) -> None:
+    namespace = f"bulk-{decisions[-1].value}"
+    at = EffectAddress(f"{namespace}/{namespace}/run", 0, f"{namespace}/run/step#1", (1,))
+    await applied(ledger, at)
+    await fail_undo(ledger, at, UndoOutcome.FINAL, is_lost=False)
+    earlier = await list_retry_targets(ledger, namespace, "test.tool", includes_refused=True)
+    for decision in decisions:
+        await ledger.resolve(at, decision, who="ben", note="by phone", seconds=600)
+
+    [target] = await list_retry_targets(ledger, namespace, "test.tool", includes_refused=True)
+    [result] = [each async for each in BulkRetry(None, ledger, who="anna", note=None).run(earlier)]
+    assert target.skipped_for
+    assert (target.is_refused, result.outcome) == (False, "unresolved")
+    assert target.skipped_for in result.message
