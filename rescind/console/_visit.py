@@ -46,6 +46,11 @@ class Visit:
         """Whether nobody sees the response as a new page, because it is for a refresh by the script or for an icon."""
         return self.request.headers.get("sec-fetch-dest", "document") != "document"
 
+    @property
+    def notice(self) -> Notice | None:
+        """The result of the previous decision, if that has not been shown yet."""
+        return None if self.is_background else NOTICE_COOKIE.read(self.config, self.request)
+
     def parse[ModelT: BaseModel](self, model: type[ModelT], form: dict[str, str] | None = None) -> ModelT:
         """Validate the query parameters together with a form's fields, or raise `HTTPException`."""
         try:
@@ -57,8 +62,8 @@ class Visit:
             raise HTTPException(400, f"{problem}. Nothing was changed.") from None
 
     def render(self, template: str, status: int = 200, **context: object) -> Response:
-        """Return a page, with the result of the previous decision if that has not been shown yet."""
-        notice = None if self.is_background else NOTICE_COOKIE.read(self.config, self.request)
+        """Return a page, which uses up the notice."""
+        notice = self.notice
         common = {
             "config": self.config,
             "session": self.session,

@@ -40,6 +40,8 @@ async function update() {
   const page = new DOMParser().parseFromString(await response.text(), "text/html");
   const fresh = page.getElementById("live");
   if (!response.ok) return fresh?.querySelector(".text")?.textContent ?? "The console reports an error.";
+  // A decision's result describes the saga as it was then.
+  if (fresh.dataset.version !== live.dataset.version) document.getElementById("notice")?.remove();
   live.dataset.seconds = fresh.dataset.seconds ?? live.dataset.seconds;
   if (fresh.textContent === live.textContent && listDecisions(fresh) === listDecisions(live)) return "";
 

@@ -79,9 +79,9 @@ async def get_stuck(site: Site, world: World, name: str, *next_calls: str) -> Ca
     return case
 
 
-async def decide_elsewhere(case: Case, action: str) -> None:
+async def decide_elsewhere(case: Case, action: str, **fields: str) -> None:
     async with open_client(case.url.partition("/saga")[0]) as web:
-        (await submit(web, await web.get(case.url), action=action, who="ben")).raise_for_status()
+        (await submit(web, await web.get(case.url), action=action, who="ben", **fields)).raise_for_status()
 
 
 async def fill_in(page: Page, note: str = "by phone") -> None:
@@ -201,7 +201,7 @@ async def test_repeated_verdict_shows_its_result_and_then_how_the_saga_ends(
     world.release("make desk", "unmake chair")
     await expect(page.locator(".badge.large")).to_have_text(re.compile(f"^{ending}"))
     await expect(page.locator("#keep")).to_have_count(0)
-    await expect(page.get_by_role("status")).to_be_visible()
+    await expect(page.get_by_role("status")).to_have_count(0)
     await check_layout(page, tmp_path / "ended.png")
     assert await case.list_decisions() == [(button.lower(), "anna", "unverified")]
 
@@ -339,3 +339,15 @@ async def test_page_of_an_unreachable_ledger_recovers(
         await expect(page.get_by_text("Nothing needs an operator")).to_be_visible()
         assert (await page.goto(f"{config.url}/missing")).status == 404
         await expect(page.get_by_role("navigation")).to_be_visible()
+
+
+async def test_notice_goes_when_its_saga_changes(site: Site, world: World, page: Page) -> None:
+    case = await get_stuck(site, world, "outage", "refuse")
+    await page.goto(case.url)
+    await fill_in(page)
+    await page.get_by_role("radio", name="Retry").check()
+    await page.get_by_role("button", name="Submit decision").click()
+    await expect(page.get_by_role("alert")).to_be_visible()
+    await decide_elsewhere(case, "retry")
+    await expect(page.locator(".badge.large")).to_have_text(re.compile("^undone"))
+    assert await page.get_by_role("alert").count() == 0
