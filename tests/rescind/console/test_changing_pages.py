@@ -351,3 +351,15 @@ async def test_notice_goes_when_its_saga_changes(site: Site, world: World, page:
     await decide_elsewhere(case, "retry")
     await expect(page.locator(".badge.large")).to_have_text(re.compile("^undone"))
     assert await page.get_by_role("alert").count() == 0
+
+
+async def test_filtered_result_is_on_the_first_screen_of_a_phone(
+    site: Site, world: World, page: Page, tmp_path: Path
+) -> None:
+    case = await site.start(world, "make_thing stool")
+    await case.handle.result()
+    await page.set_viewport_size({"width": 390, "height": 720})
+    await page.goto(f"/sagas?q={case.handle.id}&type=RunSteps&since=1d")
+    await check_layout(page, tmp_path / "filtered.png")
+    result = await page.locator(".sagas a").bounding_box()
+    assert result["y"] + result["height"] < 720
