@@ -26,7 +26,7 @@ from rescind._operator._bulk_retry import (
     list_retry_targets,
 )
 from rescind._operator._bulk_run import BulkResult, BulkRun, BulkTarget
-from rescind._operator._cases import CaseKind, compute_case_id, format_count, list_cases
+from rescind._operator._cases import CaseKind, compute_case_id, format_count, group_cases, list_cases
 from rescind._operator._connection import Server
 from rescind._operator._tool_names import resolve_ledger_tool
 from rescind.console._bulk_progress import BulkProgress
@@ -45,6 +45,7 @@ from rescind.ledger import Ledger
 
 _MAX_ERRORS = 5
 _SAGAS_PER_READ = 500
+_MAX_SELECTED = 200  # proxies limit a URL to 8 kB
 _CHANGED = "Skipped, because it has changed since the preview."
 _NO_LONGER_OPEN = "Not sent, because it no longer needs an operator."
 
@@ -72,9 +73,12 @@ class _BulkForm(_Scope):
 
 @dataclass(frozen=True, slots=True)
 class _ChangedStep:
+    """A step that was previewed or selected, and has since become something else than a target."""
+
     saga: str
     reference: str | None
     step: str
+    skipped_for: str | None = None
     error: None = None
 
 
@@ -99,7 +103,7 @@ class _BulkPages[TargetT: BulkTarget]:
         found = await self._narrow(visit, scope, await self._find_targets(visit, scope))
         due = [target for target in found if not self.is_skipped(target)]
         targets = due[:MAX_PREVIEWED_STEPS]
-        skipped = list(filter(self.is_skipped, found))
+        skipped = [*filter(self.is_skipped, found), *await self._list_other_cases(visit, found)]
         return visit.render(
             "bulk.html",
             verb=self.verb,
@@ -150,15 +154,27 @@ class _BulkPages[TargetT: BulkTarget]:
         page = visit.render(
             "bulk_progress.html", title=self.format_title(form.tool, targets), total=len(previewed)
         )
-        # A step that fails again past its pivot has a new number, so a selection would no longer match it.
-        remaining = (
-            build_url("/resume", tool=form.tool) if self.verb == "resume" else self._build_url(visit, form)
-        )
         return StreamingResponse(
-            BulkProgress(bytes(page.body), bulk, targets, unsent, remaining),
+            BulkProgress(bytes(page.body), bulk, targets, unsent, partial(self._build_review_url, form)),
             media_type="text/html",
-            headers={"X-Accel-Buffering": "no"},  # for nginx
+            headers={
+                "X-Accel-Buffering": "no",  # for nginx
+                # No request can fetch this page again, so the Back button needs the browser's own copy.
+                "Cache-Control": "private, no-cache",
+            },
         )
+
+    def _build_review_url(self, scope: _Scope, remaining: Sequence[BulkTarget]) -> str:
+        """Return the preview of these steps in whichever row they are now, or of the whole tool if they are many."""
+        selected = [*{self._compute_case_id(target.saga, target.step): None for target in remaining}]
+        selection = {"is_selection": True, "case": selected} if len(selected) <= _MAX_SELECTED else {}
+        return build_url(
+            f"/{self.verb}", tool=scope.tool, includes_refused=scope.includes_refused or None, **selection
+        )
+
+    def _compute_case_id(self, saga: str, step: str) -> str:
+        """A resume is for the whole saga, because a step that fails again past its pivot has a new number."""
+        return compute_case_id(saga, step if self.verb == "retry" else "")
 
     def _identify(self, target: TargetT) -> PreviewedStep:
         return PreviewedStep(target.saga, target.step, self.get_condition(target))
@@ -169,10 +185,8 @@ class _BulkPages[TargetT: BulkTarget]:
         """Return a result for each previewed step that has changed since, and is therefore not sent."""
         if not steps:
             return []
-        # A resume is for the whole saga, whose next failure is another step.
-        is_by_step = self.verb == "retry"
         cases = [case for case in await list_cases(ledger) if case.kind != "approval"]
-        still_open = {(case.saga, case.step if is_by_step else None) for case in cases}
+        still_open = {self._compute_case_id(case.saga, case.step) for case in cases}
         sagas: dict[str, LabeledSaga] = {}
         for ids in batched({step.saga for step in steps}, _SAGAS_PER_READ, strict=False):
             sagas |= {saga.id: saga for saga in await SagaSearch(ledger).describe(ids)}
@@ -183,7 +197,7 @@ class _BulkPages[TargetT: BulkTarget]:
             status = (
                 f"Its saga's status is: {saga.status_text}." if saga else "The ledger no longer has its saga."
             )
-            if (step.saga, step.step if is_by_step else None) in still_open:
+            if self._compute_case_id(step.saga, step.step) in still_open:
                 results.append(BulkResult(target, "unresolved", f"{_CHANGED} {status}"))
             else:
                 results.append(BulkResult(target, "cleared", f"{_NO_LONGER_OPEN} {status}"))
@@ -221,14 +235,30 @@ class _BulkPages[TargetT: BulkTarget]:
         return await self.list_targets(server, ledger, namespace_id, scope)
 
     async def _narrow(self, visit: Visit, scope: _Scope, targets: list[TargetT]) -> list[TargetT]:
-        """Return those of the steps that are in the scope's row and selection."""
+        """Return those of the steps that are selected, or else in the scope's row."""
+        if selected := set(visit.request.query_params.getlist("case")):
+            return [target for target in targets if self._is_selected(target.saga, target.step, selected)]
         if scope.kind:
             ledger = await visit.backend.open_ledger()
             row = {(case.saga, case.step) for case in await list_cases(ledger) if case.kind == scope.kind}
-            targets = [target for target in targets if (target.saga, target.step) in row]
-        if (selected := visit.request.query_params.getlist("case")) or scope.is_selection:
-            targets = [target for target in targets if compute_case_id(target.saga, target.step) in selected]
+            return [target for target in targets if (target.saga, target.step) in row]
         return targets
+
+    async def _list_other_cases(self, visit: Visit, targets: Sequence[TargetT]) -> list[_ChangedStep]:
+        """Return the selected cases that are still open, but no longer among the targets."""
+        if not (selected := set(visit.request.query_params.getlist("case"))):
+            return []
+        listed = {self._compute_case_id(target.saga, target.step) for target in targets}
+        return [
+            _ChangedStep(case.saga, None, case.step, f"it is now listed as: {group.label}")
+            for group in group_cases(await list_cases(await visit.backend.open_ledger()))
+            for case in group.cases
+            if self._is_selected(case.saga, case.step, selected)
+            and self._compute_case_id(case.saga, case.step) not in listed
+        ]
+
+    def _is_selected(self, saga: str, step: str, selected: set[str]) -> bool:
+        return compute_case_id(saga, step) in selected or self._compute_case_id(saga, step) in selected
 
 
 def _hash_failed_call(target: ResumeTarget) -> str:

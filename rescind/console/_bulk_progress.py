@@ -2,8 +2,9 @@
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing, suppress
+from datetime import UTC, datetime
 
 from rescind._operator._bulk_run import BulkResult, BulkRun, BulkTarget
 from rescind.console._rendering import TEMPLATES
@@ -21,8 +22,8 @@ _UNKNOWN_RESULT = "It may or may not have been sent, because {}. Check its saga.
 class BulkProgress[TargetT: BulkTarget]:
     """A run that lasts while its page is being read. Each reader gets the whole page, with a result for every step.
 
-    `unsent` has the results of the previewed steps that are no longer among the `targets`. `remaining` is the URL of
-    the next preview.
+    `unsent` has the results of the previewed steps that are no longer among the `targets`. `build_review_url`
+    returns the preview of the steps that were not cleared.
     """
 
     def __init__(
@@ -31,15 +32,15 @@ class BulkProgress[TargetT: BulkTarget]:
         bulk: BulkRun[TargetT],
         targets: Sequence[TargetT],
         unsent: Sequence[BulkResult[BulkTarget]],
-        remaining: str,
+        build_review_url: Callable[[Sequence[BulkTarget]], str],
     ) -> None:
         start, _, self._end = page.partition(_RESULTS_MARKER)
         self._bulk = bulk
         self._targets = targets
-        self._remaining = remaining
+        self._build_review_url = build_review_url
         self._total = len(targets) + len(unsent)
         self._done = 0
-        self._cleared = 0
+        self._remaining: list[BulkTarget] = []
         self._chunks = [start]
         self._has_news = asyncio.Event()
         self._readers = 0
@@ -78,7 +79,7 @@ class BulkProgress[TargetT: BulkTarget]:
                     del unanswered[result.target.saga, result.target.step]
                     self._add_result(result)
         except Exception:  # noqa: BLE001  (the page has begun, so it cannot become an error page)
-            _LOG.exception("The bulk action of %s failed", self._remaining)
+            _LOG.exception("A bulk action failed")
             reason = "the console failed unexpectedly, and has logged the error"
         finally:
             for target in unanswered.values():
@@ -87,8 +88,8 @@ class BulkProgress[TargetT: BulkTarget]:
 
     def _add_result[T: BulkTarget](self, result: BulkResult[T]) -> None:
         self._done += 1
-        if result.outcome == "cleared":
-            self._cleared += 1
+        if result.outcome != "cleared":
+            self._remaining.append(result.target)
         self._add_chunk(result)
 
     def _add_chunk(self, result: object) -> None:
@@ -96,9 +97,10 @@ class BulkProgress[TargetT: BulkTarget]:
         chunk = TEMPLATES.get_template("bulk_result.html").render(
             result=result,
             done=self._done,
-            cleared=self._cleared,
+            cleared=self._done - len(self._remaining),
             total=self._total,
-            remaining=self._remaining,
+            review_url=None if result else self._build_review_url(self._remaining),
+            now=datetime.now(UTC),
         )
         self._chunks.append(chunk.encode())
         self._has_news.set()

@@ -353,6 +353,33 @@ async def test_notice_goes_when_its_saga_changes(site: Site, world: World, page:
     assert await page.get_by_role("alert").count() == 0
 
 
+async def test_bulk_result_can_be_revisited_and_leads_to_the_steps_that_remain(
+    site: Site, world: World, page: Page, tmp_path: Path
+) -> None:
+    """One step is held after the preview, and one is resolved although its effect remains."""
+    held, disputed = [await get_stuck(site, world, name) for name in ("held", "disputed")]
+    await page.goto("/")
+    await page.get_by_role("link", name="Preview retry").click()
+    await fill_in(page)
+    await decide_elsewhere(held, "hold", seconds="600")
+    await decide_elsewhere(disputed, "resolve", note="by phone", is_sure="1")
+    newer = await get_stuck(site, world, "newer")
+    await page.get_by_role("button", name="Retry 2 steps").click()
+    await page.wait_for_load_state()
+    await page.get_by_role("link", name=held.handle.id).click()
+    await page.wait_for_url(held.url)
+    await page.go_back()
+
+    await page.get_by_role("link", name="Review the remaining steps").click()
+    await page.wait_for_url("**case=*")
+    await check_layout(page, tmp_path / "remaining.png")
+    listed = await page.locator(".rows a").all_text_contents()
+    assert sorted(listed) == sorted([held.handle.id, disputed.handle.id])
+    await decide_elsewhere(held, "hold", seconds="0")
+    for case in (held, disputed, newer):
+        await decide_elsewhere(case, "retry")
+
+
 async def test_filtered_result_is_on_the_first_screen_of_a_phone(
     site: Site, world: World, page: Page, tmp_path: Path
 ) -> None:
