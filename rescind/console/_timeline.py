@@ -1,5 +1,6 @@
 """Turns a saga's journal into a timeline. It reads no requests, results or before-images."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, cast
@@ -72,6 +73,19 @@ def build_timeline(view: SagaView) -> list[TimelineEntry]:
         if saga_label:
             entries.append(TimelineEntry(line.at, saga_label))
     return entries
+
+
+def format_last_decision(timeline: Sequence[TimelineEntry], step: str | None) -> str:
+    """Say who last decided about a step or its saga, and what has last happened to the step since then."""
+    entries = [entry for entry in timeline if step is None or entry.step in (step, "")]
+    decision = next((entry for entry in reversed(entries) if entry.who), None)
+    latest = next((entry for entry in reversed(entries) if entry is decision or entry.step == step), None)
+    return ". ".join(
+        f"At {entry.at.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC: "
+        + " ".join(filter(None, (entry.step, entry.label, entry.who and f"by {entry.who}")))
+        for entry in dict.fromkeys((decision, latest))
+        if entry
+    )
 
 
 def _describe_line(line: JournalLine, body: dict[str, Any], saga: str) -> TimelineEntry | None:

@@ -139,6 +139,19 @@ async def test_stale_form_is_not_shown_again(web: httpx.AsyncClient, in_doubt: C
     assert 'class="decision"' not in invalid.text
 
 
+async def test_stale_form_names_the_decision_that_came_first(
+    web: httpx.AsyncClient, site: Site, world: World, in_doubt: Case
+) -> None:
+    waiting = await site.start(world, "tell_world hello")
+    await waiting.wait_for_approval()
+    for case, action, label in ((waiting, "approve", "approved"), (in_doubt, "waive", "waived")):
+        page = await web.get(case.url)
+        await submit(web, page, {"who": "cleo", "action": action, "note": "agreed"})
+        tone, text = read_notice(await submit(web, page, {"who": "dora", "action": action, "note": "late"}))
+        assert (tone, "cleo" in text, label in text) == ("warn", True, True)
+    await waiting.handle.result()
+
+
 async def test_repeated_submit_shows_the_result_of_the_first(web: httpx.AsyncClient, in_doubt: Case) -> None:
     """Two requests overlap, and a third follows them. The same values from another rendering are no repeat."""
     page = await web.get(in_doubt.url)

@@ -225,7 +225,7 @@ async def test_critical_step_needs_two_operators_and_ignores_stale_decision(
     await case.handle.result()
     await anna.get_by_label("Note").fill("changed my mind")
     await anna.get_by_role("button", name="Reject").click()
-    await expect(anna.get_by_role("alert")).to_contain_text("already decided")
+    await expect(anna.get_by_role("alert")).to_contain_text(BEN)
     await expect(anna.get_by_label("Timeline")).to_contain_text(f"approved by {BEN}")
     assert world.makes == {"hello": 1}
     assert await case.list_decisions() == [("approve", ANNA, "login"), ("approve", BEN, "login")]
