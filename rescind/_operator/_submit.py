@@ -3,7 +3,7 @@
 import asyncio
 import os
 import uuid
-from collections.abc import Coroutine, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
@@ -13,7 +13,6 @@ from pydantic import JsonValue
 from temporalio.client import (
     Client,
     WorkflowFailureError,
-    WorkflowHandle,
     WorkflowUpdateFailedError,
     WorkflowUpdateHandle,
     WorkflowUpdateRPCTimeoutOrCancelledError,
@@ -39,7 +38,8 @@ from rescind._core.recovery._release_locks import RELEASE_LOCKS_WORKFLOW, Releas
 from rescind._core.temporal_reads._presence import has_workers
 from rescind._core.temporal_reads._workflow_status import describe_owner_workflow
 from rescind._core.worker.runtime._versions import lacks_current_version
-from rescind._operator._connection import RPC_TIMEOUT, Server
+from rescind._operator._connection import Server
+from rescind._operator._deadlines import NoReplyError, await_result, await_update, execute_system_workflow
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._find_saga import open_ledger
 from rescind._operator._pollers import find_unpolled_task_types, recheck_unpolled_task_types
@@ -53,13 +53,12 @@ CONFIRM_WARNING = (
 
 MAX_REQUESTS_SEARCHED = 10_000
 
-_UPDATE_TIMEOUT_SECONDS = 20.0
-_MAX_BUSY_PERIODS = 6
+_LOOKUP_TIMEOUT_SECONDS = 20.0
+_RELEASE_TIMEOUT = timedelta(seconds=20)
+_PREVIEW_TIMEOUT = timedelta(seconds=150)  # longer than the timeout of the preview's lookups
 _KEEP_TIMEOUT = timedelta(seconds=90)  # longer than the wait for the saga's own workers
 _NEWER_OPERATIONS_QUEUE = choose_operations_queue(5)
 """Workers of ledger versions before 5 lack some of the system workflows."""
-
-_PREVIEW_TIMEOUT_SECONDS = 150.0  # longer than the timeout of the preview's lookups
 
 
 def get_approval_details(approval: OpenGate) -> dict[str, Any]:
@@ -98,10 +97,10 @@ async def send_approval(
     handle = server.client.get_workflow_handle(get_approval_workflow_id(approval))
     try:
         update = handle.execute_update(verdict.value, decision, result_type=str)
-        return str(await _await_update(server.client, update, handle))
+        return str(await await_update(server.client, update, handle))
     except WorkflowUpdateFailedError as error:
         raise Stopped(f"{get_cause_message(error.cause)}.", ExitCode.BAD_INPUT) from None
-    except TimeoutError, WorkflowUpdateRPCTimeoutOrCancelledError:
+    except NoReplyError, WorkflowUpdateRPCTimeoutOrCancelledError:
         raise Stopped(
             f"No worker of {handle.id} responded in time. The decision may have been applied: check with "
             "`approvals`.",
@@ -132,7 +131,13 @@ async def send_resolution(
     """Send an `OperatorInput` as JSON, starting the reconciliation if necessary."""
     try:
         await _require_system_worker(server, choose_operations_queue(view.min_version or 0))
-        return await (await _start_decision_update(server.client, view, verb, decision)).result()
+        update = await _start_decision_update(server.client, view, verb, decision)
+        return await await_result(server.client, update.result(), update.workflow_id)
+    except NoReplyError:
+        raise Stopped(
+            "The decision was accepted, but has no result yet. It may still be applied: check with `unresolved`.",
+            ExitCode.UNREACHABLE,
+        ) from None
     except WorkflowUpdateFailedError as error:
         raise Stopped(f"{get_cause_message(error.cause)}.", ExitCode.BAD_INPUT) from None
     except RPCError as error:
@@ -149,7 +154,7 @@ async def find_disagreement(
     if verb is Action.CONFIRM and not view.pivot:
         return None
     with suppress(Stopped, TimeoutError, WorkflowUpdateRPCTimeoutOrCancelledError):
-        async with asyncio.timeout(_UPDATE_TIMEOUT_SECONDS):
+        async with asyncio.timeout(_LOOKUP_TIMEOUT_SECONDS):
             found = await send_resolution(server, view, Action.LOOK_UP, {"step": step, "who": who})
         if verb is not Action.CONFIRM:
             return found.disagreement
@@ -190,41 +195,12 @@ async def _start_decision_update(
         result_type=Answer,
     )
     try:
-        return await _await_update(client, update, choose_operations_queue(view.min_version or 0))
-    except TimeoutError, WorkflowUpdateRPCTimeoutOrCancelledError:
+        return await await_update(client, update, choose_operations_queue(view.min_version or 0))
+    except NoReplyError, WorkflowUpdateRPCTimeoutOrCancelledError:
         raise Stopped(
             "No worker responded in time. The decision may have been applied: check with `unresolved`.",
             ExitCode.UNREACHABLE,
         ) from None
-
-
-async def _await_update[T](
-    client: Client, update: Coroutine[Any, Any, T], target: str | WorkflowHandle[Any, Any]
-) -> T:
-    """Return the Update's result, or raise `TimeoutError`.
-
-    `target` is the task queue that receives the Update, or a workflow on that queue. The wait is extended while its
-    workers are taking tasks, because after an outage a decision queues behind the other sagas.
-    """
-    sending = asyncio.create_task(update)
-    period = timedelta(seconds=_UPDATE_TIMEOUT_SECONDS)
-    try:
-        for _ in range(_MAX_BUSY_PERIODS):
-            await asyncio.wait([sending], timeout=_UPDATE_TIMEOUT_SECONDS)
-            if sending.done():
-                break
-            # An overloaded server may still accept the decision. The SDK raises `ValueError` for an unknown status.
-            with suppress(RPCError, ValueError):
-                if not isinstance(target, str):
-                    target = (await target.describe(rpc_timeout=RPC_TIMEOUT)).task_queue
-                if not await has_workers(client, None, target, "workflow", within=period):
-                    break
-        if not sending.done():
-            raise TimeoutError
-        return sending.result()
-    finally:
-        sending.cancel()
-        await asyncio.gather(sending, return_exceptions=True)
 
 
 def build_decision_rpc_error(server: Server, error: RPCError) -> Stopped:
@@ -313,18 +289,19 @@ async def fetch_undo_preview(server: Server, target: UndoTarget, step: str | Non
         saga=target.saga, step=step, task_queue=await _choose_preview_queue(server, target)
     )
     try:
-        async with asyncio.timeout(_PREVIEW_TIMEOUT_SECONDS):
-            preview: SagaUndoPreview = await server.client.execute_workflow(
-                PREVIEW_UNDO_WORKFLOW,
-                params,
-                id=f"rescind-preview/{uuid.uuid4()}",
-                task_queue=choose_operations_queue(target.min_version),
-                result_type=SagaUndoPreview,
-                static_summary=f"Preview the undo of {params.saga}"[:200],
-            )
-    except TimeoutError:
+        preview: SagaUndoPreview = await execute_system_workflow(
+            server.client,
+            PREVIEW_UNDO_WORKFLOW,
+            params,
+            id=f"rescind-preview/{uuid.uuid4()}",
+            task_queue=choose_operations_queue(target.min_version),
+            result_type=SagaUndoPreview,
+            execution_timeout=_PREVIEW_TIMEOUT,
+            static_summary=f"Preview the undo of {params.saga}"[:200],
+        )
+    except NoReplyError:
         raise Stopped(
-            f"No worker responded within {_PREVIEW_TIMEOUT_SECONDS:.0f} seconds. Nothing was changed.",
+            "No worker responded in time. Nothing was changed. Check that a worker is running.",
             ExitCode.UNREACHABLE,
         ) from None
     except WorkflowFailureError as error:
@@ -373,13 +350,14 @@ async def send_lock_release(server: Server, params: ReleaseLocksInput) -> list[s
     """Have a worker verify the operator and release the locks. Return the resources that the saga still held."""
     try:
         await _require_system_worker(server, _NEWER_OPERATIONS_QUEUE)
-        released: list[str] = await server.client.execute_workflow(
+        released: list[str] = await execute_system_workflow(
+            server.client,
             RELEASE_LOCKS_WORKFLOW,
             params,
             id=f"rescind-release/{uuid.uuid4()}",
             task_queue=_NEWER_OPERATIONS_QUEUE,
             result_type=list,
-            execution_timeout=timedelta(seconds=_UPDATE_TIMEOUT_SECONDS),
+            execution_timeout=_RELEASE_TIMEOUT,
             static_summary="Release locks by force",
         )
     except (WorkflowFailureError, RPCError) as error:
@@ -401,7 +379,8 @@ async def send_keep(server: Server, params: KeepSagaInput) -> KeepSagaResult:
         is_served = queue is not None and "activity" not in await find_unpolled_task_types(
             client, queue, server.ledger
         )
-        result: KeepSagaResult = await client.execute_workflow(
+        result: KeepSagaResult = await execute_system_workflow(
+            client,
             KEEP_SAGA_WORKFLOW,
             params.model_copy(update={"task_queue": queue if is_served else None}),
             id=f"rescind-keep/{uuid.uuid4()}",

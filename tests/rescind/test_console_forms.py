@@ -5,6 +5,7 @@ import html
 import re
 from collections.abc import AsyncIterator
 from functools import partial
+from unittest.mock import AsyncMock
 
 import httpx
 import pytest
@@ -185,6 +186,20 @@ async def test_form_that_no_worker_answers_is_shown_again(
         page = await submit(web, await web.get(case.url), {"who": "cleo", "action": "approve", "note": NOTE})
     await case.handle.terminate()
     assert (read_notice(page)[0], read_form(page)[1]["note"]) == ("warn", NOTE)
+
+
+async def test_preview_ends_if_the_worker_is_frozen(
+    sagas: Sagas, ledger_dsn: str, new_worker: NewWorker, world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Temporal still lists a frozen worker as a poller."""
+    monkeypatch.setattr("rescind._operator._submit.recheck_unpolled_task_types", AsyncMock(return_value=[]))
+    monkeypatch.setattr("rescind._operator._deadlines._PERIOD_SECONDS", 1)
+    backend = Backend(connect_to(sagas.client), ledger_dsn, "default")
+    async with run_console(backend) as config, open_client(config.url) as web:
+        async with new_worker(workflows=[RunSteps]):
+            case = await Site(config, sagas, ledger_dsn).start(world, "make_thing desk")
+            await case.handle.result()
+        assert (await web.get(build_url("/undo", saga=case.id))).status_code == 503
 
 
 async def test_request_without_a_form_id_is_redirected(web: httpx.AsyncClient, in_doubt: Case) -> None:
