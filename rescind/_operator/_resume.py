@@ -35,6 +35,7 @@ from rescind._core.saga._registry import REQUEST_CHECKSUMS_QUERY
 from rescind._core.temporal_reads._run_history import read_run
 from rescind._core.temporal_reads._workflow_status import describe_owner_workflow, describe_workflow
 from rescind._operator._connection import Server
+from rescind._operator._deadlines import await_result, execute_system_workflow
 from rescind._operator._errors import ExitCode, Stopped
 from rescind._operator._pollers import recheck_unpolled_task_types
 from rescind._operator._submit import (
@@ -457,7 +458,8 @@ async def _run_in_turn(server: Server, params: ResumeSagaInput) -> ResumeSagaInp
     workflow_id = f"rescind-resume/{params.plan.run_id if params.plan else uuid.uuid4()}"
     while True:
         with suppress(WorkflowAlreadyStartedError):
-            plan = await server.client.execute_workflow(
+            plan = await execute_system_workflow(
+                server.client,
                 ResumeSagaWorkflow.run,
                 params,
                 id=workflow_id,
@@ -467,7 +469,9 @@ async def _run_in_turn(server: Server, params: ResumeSagaInput) -> ResumeSagaInp
             )
             return params.model_copy(update={"plan": plan})
         with suppress(WorkflowFailureError):
-            await server.client.get_workflow_handle(workflow_id).result()
+            await await_result(
+                server.client, server.client.get_workflow_handle(workflow_id).result(), workflow_id
+            )
 
 
 async def resume_and_watch(
