@@ -252,14 +252,19 @@ async def list_runs(client: Client, query: str) -> AsyncIterator[WorkflowExecuti
         request.next_page_token = page.next_page_token
 
 
+def list_workflow_runs(client: Client, workflow_id: str) -> AsyncIterator[WorkflowExecutionInfo]:
+    """List the runs of a workflow ID, newest first."""
+    quoted = workflow_id.replace("\\", "\\\\").replace("'", "\\'")
+    return list_runs(client, f"WorkflowId = '{quoted}'")
+
+
 async def _find_run_in_chain(
     client: Client, workflow_id: str, first_run: str
 ) -> WorkflowExecutionDescription | None:
     """Find the newest listed run of a closed execution chain whose workflow ID has been reused."""
-    quoted = workflow_id.replace("\\", "\\\\").replace("'", "\\'")
     searched = 0
     try:
-        async for run in list_runs(client, f"WorkflowId = '{quoted}'"):
+        async for run in list_workflow_runs(client, workflow_id):
             description = await describe_workflow_or_none(client, workflow_id, run.execution.run_id)
             if description is not None and _get_first_run_id(description) == first_run:
                 return description

@@ -236,7 +236,7 @@ async def views(stack_environment: dict[str, str], quick_steps: bool) -> AsyncIt
 async def case(views: Views, world: World, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Case]:
     """A saga that is yet to be started. It is cancelled at the end, if it still runs."""
     # After this timeout, a page omits the waits.
-    monkeypatch.setattr("rescind.console._pages._WAITS_TIMEOUT_SECONDS", 60)
+    monkeypatch.setattr("rescind.console._pages._TEMPORAL_TIMEOUT_SECONDS", 60)
     yield (made := Case(views, world))
     with suppress(RPCError):
         await made.handle.cancel()

@@ -5,15 +5,17 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from datetime import timedelta
 from pathlib import Path
+from urllib.parse import unquote
 
 import pytest
 from playwright.async_api import Browser, Page, expect
 from temporalio.client import Client
 from temporalio.worker import Worker
 
+from embedded import Description
 from rescind import RescindPlugin
 from rescind._core.ledger._report import strip_namespace
-from rescind._core.protocol._system_workflows import RETRY_NOW_SIGNAL, reconciliation_id
+from rescind._core.protocol._system_workflows import RETRY_NOW_SIGNAL, reconciliation_id, undo_id
 from rescind.cli import create_operator_app
 from rescind.console._backend import Backend
 from rescind.console._server import listen
@@ -351,6 +353,35 @@ async def test_notice_goes_when_its_saga_changes(site: Site, world: World, page:
     await decide_elsewhere(case, "retry")
     await expect(page.locator(".badge.large")).to_have_text(re.compile("^undone"))
     assert await page.get_by_role("alert").count() == 0
+
+
+async def test_saga_links_to_each_run_that_has_worked_on_it(
+    site: Site, world: World, page: Page, stack: Description, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The workflow completes, a later undo gets stuck, and an operator's retry ends it."""
+    monkeypatch.setattr("rescind.console._pages._TEMPORAL_TIMEOUT_SECONDS", 60)
+    world.plan["unmake sofa"] = ["refuse"]
+    case = await site.start(world, "make_thing sofa")
+    await case.handle.result()
+    saga = strip_namespace(case.id)
+    await page.goto(case.url)
+    await page.get_by_role("link", name="Preview undo", exact=True).click()
+    await fill_in(page)
+    await page.get_by_role("button", name="Start undo").click()
+    await expect(page.get_by_label("Decision on")).to_be_visible()
+    await decide_elsewhere(case, "retry")
+
+    async with run_console(create_backend(site), web_ui=stack.web_ui) as config:
+        await page.goto(case.url.replace(site.config.url, config.url))
+        links = await page.locator(f"a[href^='{stack.web_ui}']").evaluate_all("all => all.map(a => a.href)")
+        await check_layout(page, tmp_path / "runs.png")
+    workflows = (case.handle.id, undo_id(saga), reconciliation_id(saga))
+    runs = [await site.sagas.client.get_workflow_handle(each).describe() for each in workflows]
+    assert [unquote(link).partition("/workflows/")[2] for link in links] == [
+        f"{run.id}/{run.run_id}" for run in runs
+    ]
+    await page.goto(links[1])
+    await page.wait_for_url("**/timeline*")
 
 
 async def test_bulk_result_can_be_revisited_and_leads_to_the_steps_that_remain(

@@ -52,7 +52,8 @@ async def visit_web_ui(site: Site, page: Page, pictures: Path) -> None:
     await page.add_init_script(
         "".join(f"localStorage.{name} = {json.dumps(json.dumps(value))};" for name, value in settings.items())
     )
-    await page.get_by_role("link", name="Open in Temporal").click()
+    await page.get_by_label("Runs in Temporal").get_by_role("link", name="Workflow").click()
+    await page.get_by_role("tab", name="Event History").click()
     await page.set_viewport_size({"width": 1500, "height": 1500})
     await expect(page.get_by_text("the provider is away").first).to_be_attached()
     await page.screenshot(path=pictures / "5-web-ui.png")
