@@ -10,6 +10,7 @@ from unittest.mock import AsyncMock
 import httpx
 import pytest
 
+from rescind._core.protocol._remains import get_compensation_name
 from rescind.console._backend import Backend
 from rescind.console._rendering import build_url
 from tests.rescind.conftest import NewWorker
@@ -200,6 +201,16 @@ async def test_preview_ends_if_the_worker_is_frozen(
             case = await Site(config, sagas, ledger_dsn).start(world, "make_thing desk")
             await case.handle.result()
         assert (await web.get(build_url("/undo", saga=case.id))).status_code == 503
+
+
+async def test_preview_of_an_undo_begins_with_the_compensation(
+    web: httpx.AsyncClient, site: Site, world: World
+) -> None:
+    case = await site.start(world, "make_thing desk")
+    await case.handle.result()
+    compensation = get_compensation_name((await case.read()).effects[0].origin)
+    steps = (await web.get(build_url("/undo", saga=case.id))).text.partition('aria-label="Steps to undo"')[2]
+    assert compensation in steps.partition("</p>")[0]
 
 
 async def test_request_without_a_form_id_is_redirected(web: httpx.AsyncClient, in_doubt: Case) -> None:
