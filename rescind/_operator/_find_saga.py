@@ -14,11 +14,6 @@ from rescind._operator._mcp_changes import build_ledger_options, list_change_wor
 from rescind._operator._purged_sagas import reject_purged_saga
 from rescind.ledger import Ledger, LedgerError
 
-REFERENCE_HINT = (
-    "A reference matches in full, or by a word of it that contains a digit. "
-    "In an encrypted ledger, the search needs RESCIND_KEYS."
-)
-
 _MAX_SAGAS_SUGGESTED = 20
 
 
@@ -65,6 +60,14 @@ async def _find_stored_saga(ledger: Ledger, identifier: str, namespace_id: str |
         for escaped in dict.fromkeys((key, escape_saga_key(key))):
             sagas = sagas or await search.list_ids(namespace_id, workflow_id, escaped, 1)
     return await ledger.show(sagas[0]) if sagas else None
+
+
+async def explain_reference_search(ledger: Ledger) -> str:
+    """Say why a search by reference may have found nothing."""
+    hint = "A reference matches in full, or by a word of it that contains a digit."
+    if await SagaSearch(ledger).has_unreadable_references():
+        return f"{hint} This ledger is encrypted, so the search needs RESCIND_KEYS."
+    return hint
 
 
 def get_short_name(ledger_id: str) -> str:

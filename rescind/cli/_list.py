@@ -24,7 +24,7 @@ from rescind._core.temporal_reads._namespace import fetch_namespace_id
 from rescind._durations import parse_time
 from rescind._operator._connection import ServerConnector
 from rescind._operator._errors import ExitCode, Stopped
-from rescind._operator._find_saga import REFERENCE_HINT, find_saga, get_short_name, open_ledger
+from rescind._operator._find_saga import explain_reference_search, find_saga, get_short_name, open_ledger
 from rescind._operator._mcp_changes import describe_mcp_changes
 from rescind._operator._tool_names import resolve_ledger_tool
 from rescind.cli._options import HelpPanel, JsonOption, parse_option, print_json
@@ -112,6 +112,7 @@ async def _print_sagas(
         position = await _find_position(ledger, after) if after else None
         found = await SagaSearch(ledger).find(wanted, limit + 1, after=position)
         changes = await describe_mcp_changes(ledger, (saga.id for saga in found[:limit]))
+        hint = f" {await explain_reference_search(ledger)}" if wanted.reference and not found else ""
     sagas = found[:limit]
     namespace = None
     if sagas:
@@ -121,7 +122,6 @@ async def _print_sagas(
         print_json([_dump_saga(saga, namespace) | _dump_change(changes.get(saga.id)) for saga in sagas])
     elif not sagas:
         is_filtered = after or wanted != SagaFilter()
-        hint = f" {REFERENCE_HINT}" if wanted.reference else ""
         typer.echo(f"No saga matches.{hint}" if is_filtered else "The ledger has no sagas.")
     else:
         names = _choose_display_ids(sagas, namespace, is_newest=not after and wanted == SagaFilter())

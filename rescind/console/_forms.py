@@ -27,7 +27,7 @@ from rescind._operator._unresolved import (
     suggest_commands,
 )
 from rescind.approvals import Verdict
-from rescind.console._wording import reword_advice, reword_error
+from rescind.console._wording import reword_advice, reword_error, reword_message
 from rescind.parsing import Unreadable
 from rescind.parsing._document import parse_document
 from rescind.reconciliation import Action
@@ -213,7 +213,7 @@ class UnresolvedCase:
         """The possible decisions with their explanations. The worker rejects one that the tool does not support."""
         if options := advise_on_step(self.saga, self.effect).options:
             return [
-                (option.verb, _CALL_AGAIN if option.verb == "approve" else f"{option.text}.")
+                (option.verb, _CALL_AGAIN if option.verb == "approve" else f"{reword_message(option.text)}.")
                 for option in options
                 if option.verb != "resume"
             ]

@@ -13,7 +13,7 @@ from rescind._core.ledger._search import LabeledSaga, SagaFilter, SagaSearch
 from rescind._core.protocol._status import SagaStatus
 from rescind._durations import parse_time
 from rescind._operator._errors import ExitCode, Stopped
-from rescind._operator._find_saga import REFERENCE_HINT, find_saga
+from rescind._operator._find_saga import explain_reference_search, find_saga
 from rescind._operator._tool_names import resolve_ledger_tool
 from rescind.console._visit import REFRESH_SECONDS, Visit
 from rescind.ledger import Ledger
@@ -85,7 +85,7 @@ async def list_sagas(visit: Visit) -> Response:
             query.tool = await resolve_ledger_tool(ledger, tool)
         wanted = query.build_filter()
     except Stopped as stopped:
-        return _render_list(visit, query, [], problem=str(stopped), status=HTTPStatus.BAD_REQUEST)
+        return await _render_list(visit, query, [], problem=str(stopped), status=HTTPStatus.BAD_REQUEST)
     if query.text and query.list_conditions().keys() <= {"q", "reference"}:
         return await _search_without_filter(visit, ledger, query, wanted)
     sagas = await SagaSearch(ledger).browse(
@@ -95,7 +95,7 @@ async def list_sagas(visit: Visit) -> Response:
         among=_RECENT_SAGAS_SEARCHED,
         with_closed_cases=query.scope == "unfinished" and not query.status,
     )
-    return _render_list(visit, query, sagas, note=_FILTERED_SEARCH_NOTE if query.text else None)
+    return await _render_list(visit, query, sagas, note=_FILTERED_SEARCH_NOTE if query.text else None)
 
 
 async def _search_without_filter(
@@ -106,7 +106,9 @@ async def _search_without_filter(
     if not (query.q and query.after):
         sagas = await SagaSearch(ledger).find(wanted, _SAGAS_PER_PAGE + 1, after=query.after)
         if not query.q or any(saga.reference for saga in sagas):
-            return _render_list(visit, query.model_copy(update={"q": "", "reference": query.text}), sagas)
+            return await _render_list(
+                visit, query.model_copy(update={"q": "", "reference": query.text}), sagas
+            )
     sagas, note = await _search_ids(ledger, query.text, query.last_id)
     problem = None
     if not sagas and not query.after:
@@ -116,10 +118,10 @@ async def _search_without_filter(
         except Stopped as stopped:  # the saga was purged
             problem = str(stopped)
         sagas, note = await _search_inside_ids(ledger, query.text)
-    return _render_list(visit, query, sagas, note=note if sagas else None, problem=problem)
+    return await _render_list(visit, query, sagas, note=note if sagas else None, problem=problem)
 
 
-def _render_list(
+async def _render_list(
     visit: Visit,
     query: _ListQuery,
     sagas: Sequence[LabeledSaga],
@@ -129,7 +131,11 @@ def _render_list(
     status: int = HTTPStatus.OK,
 ) -> Response:
     is_valid = status == HTTPStatus.OK
-    hint = REFERENCE_HINT if query.text and not sagas else None
+    hint = (
+        await explain_reference_search(await visit.backend.open_ledger())
+        if query.text and not sagas
+        else None
+    )
     return visit.render(
         "sagas.html",
         status,

@@ -14,6 +14,7 @@ from rescind._core.protocol._cases import UnresolvedReason
 from rescind._core.protocol._operator_input import Hold, ResultField, format_hold_refusal
 from rescind._core.protocol._states import RecordState, SagaState
 from rescind._core.reconciliation._reconciler import _SAME_KEY_NOTE
+from rescind._core.reports._waits import Wait, WaitKind, WaitState
 from rescind._core.worker.lookup._result_fields import list_result_fields
 from rescind._operator._errors import Stopped
 from rescind._operator._resume import _refuse
@@ -22,7 +23,9 @@ from rescind.cli import Server
 from rescind.console._forms import DecisionForm, UnresolvedCase
 from rescind.console._wording import reword_error, reword_message
 
-COMMAND_OR_CODE = re.compile(r"`| --\w|\brescind \w|\b[Rr]uns? (retry|resolve|waive|confirm|hold)|\w_\w|\.\.")
+COMMAND_OR_CODE = re.compile(
+    r"`| --\w|\brescind \w|\b[Rr]uns? (retry|resolve|waive|confirm|hold|this)|\w_\w|\.\."
+)
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
 HOLD = Hold(who="anna", until=NOW)
 SAGA = OpenSaga("n/order/run", SagaState.OPEN, 0, None, None, None, 1, (), pivot="ship#1")
@@ -72,6 +75,19 @@ def test_advice_has_no_command_or_code(changes: dict) -> None:
 def test_message_has_no_command_or_double_stop(message: str) -> None:
     assert COMMAND_OR_CODE.search(message)
     assert not COMMAND_OR_CODE.search(reword_message(message)), reword_message(message)
+
+
+def test_choices_past_the_pivot_and_a_frozen_worker_name_no_command_or_code() -> None:
+    wait = Wait(
+        kind=WaitKind.WORKFLOW_TASK,
+        state=WaitState.QUEUED,
+        workflow_id="order",
+        attempts=1,
+        queued_since=NOW.replace(year=2020),
+    )
+    choices = dict(UnresolvedCase(SAGA, replace(STUCK, **FAILED)).actions)
+    for text in (reword_message(wait.advice), *choices.values()):
+        assert not COMMAND_OR_CODE.search(text), text
 
 
 def test_providers_error_is_left_alone() -> None:

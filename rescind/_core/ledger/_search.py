@@ -19,6 +19,7 @@ from rescind._core.protocol._pivot_advice import PAST_PIVOT
 from rescind._core.protocol._status import SagaStatus
 
 _UNREADABLE_REFERENCE = "(encrypted)"
+_SAMPLE_SIZE = 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,6 +145,11 @@ class SagaSearch:
         """Return the sagas with these ledger IDs, in the same order."""
         sagas = await self._call(list[LabeledSaga], "describe_sagas", list(ids))
         return [await self._unpack_reference(saga) for saga in sagas]
+
+    async def has_unreadable_references(self) -> bool:
+        """Return whether this process lacks the key for the reference of one of the newest sagas."""
+        sagas = await self.find(SagaFilter(), _SAMPLE_SIZE)
+        return any(saga.reference == _UNREADABLE_REFERENCE for saga in sagas)
 
     async def list_ids(self, namespace_id: str | None, workflow_id: str, key: str, limit: int) -> list[str]:
         """Return the ledger IDs of a workflow ID's newest sagas with this escaped key, which may be empty."""

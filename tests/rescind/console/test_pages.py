@@ -405,6 +405,18 @@ async def test_large_saga_page_is_paginated_and_shows_overall_outcome(
     assert ">step#9900<" in (await web.get(find_link(page, "Earlier events"))).text
 
 
+async def test_search_asks_for_keys_only_if_it_lacks_them(
+    site: Site, world: World, filled: tuple[httpx.AsyncClient, str]
+) -> None:
+    await (await site.start(world, "make_thing desk", reference="Order 7")).handle.result()
+    async with (
+        run_console(Backend(refuse_connection, site.dsn, "default")) as config,
+        open_client(config.url) as keyless,
+    ):
+        pages = [await web.get("/sagas?q=nothing") for web in (keyless, filled[0])]
+    assert ["RESCIND_KEYS" in page.text for page in pages] == [True, False]
+
+
 async def test_stuck_partial_undo(filled: tuple[httpx.AsyncClient, str]) -> None:
     """The list does not call a committed saga done while one of its steps needs an operator."""
     assert ">needs a person<" in (await filled[0].get("/sagas?q=partly")).text
