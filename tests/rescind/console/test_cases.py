@@ -86,6 +86,13 @@ async def test_outage_is_one_row_whose_pages_have_each_case(seeded: tuple[httpx.
     assert (await web.get(f"{row}&page=0")).status_code == 400
 
 
+async def test_only_a_saga_past_its_pivot_says_that_it_goes_forward(
+    seeded: tuple[httpx.AsyncClient, str],
+) -> None:
+    pages = [await seeded[0].get(f"/saga?id=pay-{kind}-1") for kind in ("failed", "unfinished", "stuck")]
+    assert ['id="direction"' in page.text for page in pages] == [True, True, False]
+
+
 async def test_unresolved_sums_up_and_filters_without_temporal(seeded: tuple[httpx.AsyncClient, str]) -> None:
     app = create_operator_app(refuse_connection, ledger=lambda: seeded[1], command="rescind", help="")
     text = (await invoke_async(app, "unresolved")).out
