@@ -20,7 +20,7 @@ from rescind.ledger import Ledger
 
 _SAGAS_PER_PAGE = 50
 _RECENT_SAGAS_SEARCHED = 1000
-_FILTERED_SEARCH_NOTE = (
+_ID_SEARCH_NOTE = (
     f"A part of an ID is sought among the newest {_RECENT_SAGAS_SEARCHED:,} sagas that meet the filters. A whole ID is "
     "found at any age."
 )
@@ -88,20 +88,24 @@ async def list_sagas(visit: Visit) -> Response:
         return await _render_list(visit, query, [], problem=str(stopped), status=HTTPStatus.BAD_REQUEST)
     if query.text and query.list_conditions().keys() <= {"q", "reference"}:
         return await _search_without_filter(visit, ledger, query, wanted)
-    sagas = await SagaSearch(ledger).browse(
+    sagas = await _browse(ledger, query, wanted)
+    return await _render_list(visit, query, sagas, note=_ID_SEARCH_NOTE if query.text else None)
+
+
+async def _browse(ledger: Ledger, query: _ListQuery, wanted: SagaFilter) -> list[LabeledSaga]:
+    return await SagaSearch(ledger).browse(
         wanted,
         _SAGAS_PER_PAGE + 1,
         after=query.after,
         among=_RECENT_SAGAS_SEARCHED,
         with_closed_cases=query.scope == "unfinished" and not query.status,
     )
-    return await _render_list(visit, query, sagas, note=_FILTERED_SEARCH_NOTE if query.text else None)
 
 
 async def _search_without_filter(
     visit: Visit, ledger: Ledger, query: _ListQuery, wanted: SagaFilter
 ) -> Response:
-    """Try the text as a reference, as the start of an ID, as a saga's name and as a part of an ID, in that order."""
+    """Try the text as a reference, and then as an ID. A saga's name that starts no ID leads straight to its page."""
     # The next pages of a search by reference have `reference` instead of `q`.
     if not (query.q and query.after):
         sagas = await SagaSearch(ledger).find(wanted, _SAGAS_PER_PAGE + 1, after=query.after)
@@ -109,16 +113,15 @@ async def _search_without_filter(
             return await _render_list(
                 visit, query.model_copy(update={"q": "", "reference": query.text}), sagas
             )
-    sagas, note = await _search_ids(ledger, query.text, query.last_id)
     problem = None
-    if not sagas and not query.after:
+    if not query.after and not await ledger.search_sagas(query.text, 1):
         try:
             if view := await find_saga(ledger, query.text, None):
                 return RedirectResponse(format_saga_path(view.id), 303)
         except Stopped as stopped:  # the saga was purged
             problem = str(stopped)
-        sagas, note = await _search_inside_ids(ledger, query.text)
-    return await _render_list(visit, query, sagas, note=note if sagas else None, problem=problem)
+    sagas = await _browse(ledger, query, wanted)
+    return await _render_list(visit, query, sagas, note=_ID_SEARCH_NOTE if sagas else None, problem=problem)
 
 
 async def _render_list(
@@ -149,15 +152,3 @@ async def _render_list(
         is_valid=is_valid,
         refresh=REFRESH_SECONDS if is_valid else None,
     )
-
-
-async def _search_ids(ledger: Ledger, prefix: str, last_id: str) -> tuple[list[LabeledSaga], str]:
-    found = await ledger.search_sagas(prefix, _SAGAS_PER_PAGE + 1, last_id=last_id)
-    note = "IDs that start with this text, in alphabetical order:"
-    return await SagaSearch(ledger).describe([saga.id for saga in found]), note
-
-
-async def _search_inside_ids(ledger: Ledger, fragment: str) -> tuple[list[LabeledSaga], str]:
-    found = await ledger.search_recent_sagas(fragment, _SAGAS_PER_PAGE, among=_RECENT_SAGAS_SEARCHED)
-    note = f"IDs that contain this text, among the newest {_RECENT_SAGAS_SEARCHED:,} sagas:"
-    return await SagaSearch(ledger).describe([saga.id for saga in found]), note

@@ -405,6 +405,11 @@ async def test_large_saga_page_is_paginated_and_shows_overall_outcome(
     assert ">step#9900<" in (await web.get(find_link(page, "Earlier events"))).text
 
 
+async def test_search_by_id_lists_the_newest_first(filled: tuple[httpx.AsyncClient, str]) -> None:
+    page = await filled[0].get("/sagas?q=Bulk-12")
+    assert re.findall(r">(Bulk-\d+)<", page.text) == ["Bulk-120", "Bulk-12"]
+
+
 async def test_search_asks_for_keys_only_if_it_lacks_them(
     site: Site, world: World, filled: tuple[httpx.AsyncClient, str]
 ) -> None:

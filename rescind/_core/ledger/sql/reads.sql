@@ -229,7 +229,7 @@ create or replace function id_contains(saga_id text, fragment text) returns bool
     select strpos(lower(substr(saga_id, strpos(saga_id, '/') + 1) collate "default"), lower(fragment)) > 0
 $$;
 
--- The sagas among the newest `scan_limit` whose ID contains `fragment`. No index could serve this for all.
+-- The sagas among the newest `scan_limit` whose ID contains `fragment`. Only consoles up to 0.12 call this.
 create or replace function search_recent_sagas(fragment text, scan_limit int, row_limit int) returns jsonb
 language sql stable as $$
     select summarize_sagas(array(

@@ -173,9 +173,9 @@ create or replace function find_sagas(
 $$;
 
 -- Like `find_sagas`, for the console. If `id_text` is given, an ID that has it counts like a matching reference. No index
--- serves that together with a filter, so this tests `scan_limit` IDs that start with the text, and as many of the newest
--- sagas that meet the filter. With `with_closed_cases`, a disputed step or an unrepeated undo counts like one of the
--- `statuses`.
+-- serves that together with a filter, so this tests `scan_limit` IDs that start with the text, as many of the newest
+-- sagas with that workflow ID, and as many of the newest that meet the filter. With `with_closed_cases`, a disputed step
+-- or an unrepeated undo counts like one of the `statuses`.
 create or replace function browse_sagas(
     statuses text[], type_name text, tool_name text, reference_keys text[], since timestamptz,
     last_started timestamptz, last_id text, row_limit int, id_text text, scan_limit int, with_closed_cases boolean
@@ -186,7 +186,9 @@ declare
 begin
     if id_text is not null then
         matches := matches || filter_saga_ids(
-            list_prefixed_ids(id_text, '', scan_limit), statuses, type_name, tool_name, null, since, last_started, last_id, row_limit);
+            list_prefixed_ids(id_text, '', scan_limit) || array(
+                select id from list_namespaces(null) as space, newest_sagas(space || '/' || id_text, null, scan_limit)),
+            statuses, type_name, tool_name, null, since, last_started, last_id, row_limit);
         matches := matches || array(
             select id from unnest(find_saga_ids(statuses, type_name, tool_name, null, since, last_started, last_id, scan_limit)) as id
             where id_contains(id, id_text) limit row_limit);
