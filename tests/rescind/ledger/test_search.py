@@ -191,3 +191,14 @@ def test_five_times_the_sagas_read_about_the_same_buffers(server: Server) -> Non
     costs = filtered_lists.compare(ledgers, rounds=1)
     # On PostgreSQL 18 every filter reads about 40 more at these sizes.
     assert {name: pair for name, pair in costs.items() if pair[1].buffers > 1.15 * pair[0].buffers + 45} == {}
+
+
+async def test_workflow_type_is_found_in_any_case(empty: Ledger) -> None:
+    for name, ending in (
+        ("Trip-1", "done"),
+        ("TRIP-2", "undone"),
+        ("Trip-3", "running"),
+        ("Order-4", "done"),
+    ):
+        await record_saga(empty, name, ending)
+    assert await find_names(empty, workflow_type="trip") == ["Trip-3", "TRIP-2", "Trip-1"]

@@ -77,6 +77,19 @@ begin
     end loop;
 end $$;
 
+-- The index keys of the workflow types with this name in any case. The index has only hashes, so one saga of each kind
+-- supplies its type's name.
+create or replace function find_type_keys(type_name text) returns bigint[] language plpgsql stable as $$
+begin
+    return array(
+        select distinct kind.workflow_type from list_kinds(index_key('all'), null) as kind
+        where lower(type_name) = (
+            select lower(workflow_type_of(s)) from saga as s where s.id = (
+                select i.saga from saga_index as i
+                where i.term = index_key('all') and i.workflow_type = kind.workflow_type and i.status = kind.status
+                order by i.started desc limit 1)));
+end $$;
+
 -- The labels and summaries of the given sagas, in the given order. A reference is in Base64, so that a client without
 -- its key can still read the list.
 create or replace function describe_sagas(ids text[]) returns jsonb language plpgsql stable as $$
@@ -118,7 +131,7 @@ begin
             offset 0  -- sorts first, so that the tests below stop at a full page
         ) as newest_first
         where (reference_keys is null or reference_keys_of(s) && reference_keys)
-          and (type_name is null or workflow_type_of(s) = type_name)
+          and (type_name is null or lower(workflow_type_of(s)) = lower(type_name))
           and (tool_name is null or (select true from effect where saga = (s).id and tool = tool_name limit 1)
               or tool_name = any (asked_tools((s).id)))
           and (statuses is null or saga_status(s) = any (statuses))
@@ -134,6 +147,7 @@ declare
     terms bigint[] := coalesce(
         (select array_agg(index_key('reference:' || digest)) from unnest(reference_keys) as digest),
         array[index_key(coalesce('tool:' || tool_name, 'all'))]);
+    type_keys bigint[] := case when type_name is null then '{null}' else find_type_keys(type_name) end;
     live text[];
 begin
     if num_nonnulls(statuses, type_name, tool_name, reference_keys) = 0 then
@@ -154,7 +168,7 @@ begin
             select id, started from saga where id = any (live)
             union
             select page.*
-            from unnest(terms) as wanted, list_kinds(wanted, index_key(type_name)) as kind, lateral (
+            from unnest(terms) as wanted, unnest(type_keys) as type_key, list_kinds(wanted, type_key) as kind, lateral (
                 select i.saga, i.started from saga_index as i
                 where i.term = wanted and i.workflow_type = kind.workflow_type and i.status = kind.status
                   and i.started between since and last_started and (i.started < last_started or i.saga < last_id)
