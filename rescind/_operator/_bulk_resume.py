@@ -7,10 +7,10 @@ from datetime import datetime
 
 from temporalio.service import RPCError
 
-from rescind._core.ledger._forward_sagas import ForwardSagas
+from rescind._core.ledger._forward_sagas import ForwardSagas, StepProgress
 from rescind._core.ledger._report import strip_namespace
 from rescind._core.ledger._search import SagaSearch
-from rescind._core.temporal_reads._workflow_status import describe_owner_workflow
+from rescind._core.temporal_reads._workflow_status import OwnerWorkflowStatus, describe_owner_workflow
 from rescind._operator._bulk_run import DEFAULT_CONCURRENCY, BulkResult, BulkRun
 from rescind._operator._connection import Server
 from rescind._operator._errors import ExitCode, Stopped
@@ -18,8 +18,7 @@ from rescind._operator._pollers import find_unpolled_task_types
 from rescind._operator._resume import (
     ChangedCall,
     RequestChanged,
-    list_changed_calls,
-    list_recomputed_calls,
+    ResumePreview,
     list_run_concerns,
     preview_resume,
     resume_and_watch,
@@ -55,29 +54,24 @@ async def list_resume_targets(
     ids = [*dict.fromkeys(step.saga for step in steps)]
     slots = asyncio.Semaphore(DEFAULT_CONCURRENCY)
     awaited = {step.saga for step in steps if step.is_awaited}
-    changed = dict[str, dict[str, ChangedCall]]()
     unpolled = dict[str, list[str]]()
 
-    async def find_stop(saga: str) -> str | None:
+    async def judge(step: StepProgress) -> tuple[str | None, ChangedCall | None]:
         async with slots:
-            owner = await describe_owner_workflow(server.client, strip_namespace(saga))
-            concerns = await list_run_concerns(server, ledger, saga, owner.run, owner.pinned_version)
-            if owner.run and (queue := owner.task_queue) and not concerns:
-                if queue not in unpolled:
-                    unpolled[queue] = await find_unpolled_task_types(server.client, queue, server.ledger)
-                if "workflow" not in unpolled[queue]:  # otherwise each query would wait for its timeout
-                    list_calls = list_changed_calls if owner.state == "running" else list_recomputed_calls
-                    changed[saga] = await list_calls(server, ledger, saga)
-        if owner.run and owner.run.raw_description.workflow_extended_info.cancel_requested:
-            return "its workflow was cancelled"
-        if owner.state == "running" and saga not in awaited:
-            return "its workflow has gone on without it"
-        if owner.run is None or owner.status_text == "terminated":
-            return f"its workflow is {owner.status_text}"
-        return "; ".join(concerns) or None
+            owner = await describe_owner_workflow(server.client, strip_namespace(step.saga))
+            if reason := step.concern or _explain_stop(owner, is_awaited=step.saga in awaited):
+                return reason, None
+            queue = owner.task_queue or ""
+            if queue not in unpolled:
+                unpolled[queue] = await find_unpolled_task_types(server.client, queue, server.ledger)
+            if "workflow" in unpolled[queue]:  # only a worker could say more, and the run stops without one
+                concerns = await list_run_concerns(server, ledger, step.saga, owner.run, owner.pinned_version)
+                return "; ".join(concerns) or None, None
+            preview = await preview_resume(server, ledger, step.saga, step.step)
+            return _explain_skip(preview), preview.changes.get(step.step)
 
     try:
-        stops = dict(zip(ids, await asyncio.gather(*map(find_stop, ids)), strict=True))
+        verdicts = await asyncio.gather(*map(judge, steps))
     except RPCError as error:
         raise Stopped(
             f"The request to Temporal at {server.where} failed: {error.message}. Nothing was sent.",
@@ -90,17 +84,29 @@ async def list_resume_targets(
             for saga in await SagaSearch(ledger).describe(ids[start : start + _PAGE_SIZE])
         }
     return [
-        ResumeTarget(
-            step.saga,
-            references.get(step.saga),
-            step.step,
-            step.since,
-            step.error,
-            step.concern or stops[step.saga],
-            changed.get(step.saga, {}).get(step.step),
-        )
-        for step in steps
+        ResumeTarget(step.saga, references.get(step.saga), step.step, step.since, step.error, *verdict)
+        for step, verdict in zip(steps, verdicts, strict=True)
     ]
+
+
+def _explain_stop(owner: OwnerWorkflowStatus, *, is_awaited: bool) -> str | None:
+    """Return why the end of a saga's workflow suggests that somebody does not want it to go on."""
+    if owner.run and owner.run.raw_description.workflow_extended_info.cancel_requested:
+        return "its workflow was cancelled"
+    if owner.state == "running" and not is_awaited:
+        return "its workflow has gone on without it"
+    if owner.run is None or owner.status_text == "terminated":
+        return f"its workflow is {owner.status_text}"
+    return None
+
+
+def _explain_skip(preview: ResumePreview) -> str | None:
+    """Return why only a person may resume this saga, or None. The list of targets and the run both decide by this."""
+    if preview.refusal:
+        return f"it was refused: {preview.refusal.removesuffix('.')}"
+    if preview.concerns:
+        return f"its own preview needs your review: {' '.join(preview.concerns).removesuffix('.')}"
+    return None
 
 
 class BulkResume(BulkRun[ResumeTarget]):
@@ -129,15 +135,13 @@ class BulkResume(BulkRun[ResumeTarget]):
         if target.skipped_for:
             return BulkResult(target, "unresolved", f"Skipped, because {target.skipped_for}.")
         preview = await preview_resume(self._server, self._ledger, target.saga, target.step)
-        is_unseen = preview.actions and preview.changes.get(target.step) != target.changed_call
-        if preview.refusal or preview.concerns or is_unseen:
-            cause = ", because its request is not the one in the preview" if is_unseen else ""
-            reasons = [
-                f"Skipped{cause}. Resume this saga by its name.",
-                *preview.changed_calls,
-                *preview.concerns,
-            ]
-            return BulkResult(target, "unresolved", preview.refusal or " ".join(reasons))
+        if reason := _explain_skip(preview):
+            return BulkResult(target, "unresolved", f"Skipped, because {reason}.")
+        if preview.actions and preview.changes.get(target.step) != target.changed_call:
+            skipped = (
+                "Skipped, because its request is not the one in the preview. Resume this saga by its name."
+            )
+            return BulkResult(target, "unresolved", " ".join([skipped, *preview.changed_calls]))
         if not preview.actions:
             return BulkResult(target, "cleared", "already resumed")
         [action] = preview.actions

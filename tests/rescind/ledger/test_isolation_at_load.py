@@ -23,7 +23,7 @@ NEIGHBOURS = (
 ONE_SAGA = (
     "earlier_outcomes(%(saga)s)",
     "poll_request(%(saga)s, 'locks')",
-    "begin(%(saga)s, 0, %(saga)s, '{1}', 'tool', 1, 'never', '', '{}', 9, 'run', null, %(options)s)",
+    "begin_step(%(saga)s, 0, %(saga)s, '{1}', 'tool', 1, 'never', '', '{}', 9, 'run', null, %(options)s)",
     "finish(%(saga)s, %(saga)s, '{1}', 1, 'applied', '{}', true, false, 0, null, '{\"fingerprint\": \"f\"}')",
     "undo_begin(%(saga)s, 0, %(saga)s, '{1}', 9, true, '{}')",
     "undo_finish(%(saga)s, %(saga)s, 1, 'undone', '{}', null)",

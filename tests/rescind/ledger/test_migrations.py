@@ -12,6 +12,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from rescind._core.ledger import _connection
 from rescind._core.ledger import _install as installer
 from rescind._core.ledger._install import build_install_sql, load_sql_scripts
 from rescind._core.ledger._old_workers import OLDEST_SERVED_VERSION, PREVIOUS_RELEASE
@@ -102,9 +103,14 @@ def restore_release(dsn: str, release: str) -> None:
         run_sql(dsn, "select grant_role_access('rescind_reader', 'reader')")
 
 
+def _format_old_call(function: str, parameter_count: int) -> str:
+    return f"rescind.{function}({', '.join(f'${number + 1}' for number in range(parameter_count))})"
+
+
 def restore_previous_release(dsn: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Restore the previous release's ledger, and let the current client stand in for that release's."""
     monkeypatch.setattr("rescind._core.ledger._connection.VERSION", OLDEST_SERVED_VERSION)
+    monkeypatch.setattr(_connection, "_format_call", _format_old_call)
     restore_release(dsn, PREVIOUS_RELEASE)
 
 

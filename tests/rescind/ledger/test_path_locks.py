@@ -52,7 +52,9 @@ def call_as_released(dsn: str, call: str, saga: Contender, options: object) -> s
 
 
 def begin_as_released(dsn: str, saga: Contender, key: str) -> str | None:
-    call = "begin(%(saga)s, 0, %(key)s, '{1}', 'tool', 1, 'never', 'd', '{}', 9, 'run', null, %(options)s)"
+    call = (
+        "begin_step(%(saga)s, 0, %(key)s, '{1}', 'tool', 1, 'never', 'd', '{}', 9, 'run', null, %(options)s)"
+    )
     return call_as_released(dsn, call, saga, {"isolation": {"resources": [hash_as_released(saga, key)]}})
 
 

@@ -96,7 +96,7 @@ async def test_undo_by_id_spares_a_named_row_that_another_saga_got_too(site: Sit
 
 @pytest.mark.parametrize("options", [{}, {"acts_on": ("accounts/{cents}",)}])
 def test_step_without_a_statement_about_sharing_is_refused(options) -> None:
-    with pytest.raises(ToolRefused, match="detect_conflicts=False"):
+    with pytest.raises(ToolRefused, match="writes=Increment"):
         undoable_transaction(Session, debit_sync, undo=credit_sync, activity_name="unstated", **options)
 
 

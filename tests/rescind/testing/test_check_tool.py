@@ -166,7 +166,10 @@ def pinned(folder: str) -> str | None:
             {"undo_if_unsure": True, "idempotent": False},
             "The outcome was unknown, so the step was undone as a precaution.",
         ),
-        ({"lookup": pinned, "lookup_by_key": False}, "The lookup found the effect, and it was undone."),
+        (
+            {"lookup": pinned, "lookup_by_key": False, "creates": True},
+            "The lookup found the effect, and it was undone.",
+        ),
     ],
     ids=["nothing more", "an undo that does no harm", "never called twice", "a lookup"],
 )

@@ -530,7 +530,7 @@ async def test_membership_that_was_added_again_is_undone_as_its_preview_says(app
 @pytest.mark.ci
 async def test_savepoint_in_a_cancelled_anyio_scope_is_rolled_back(app: App) -> None:
     group = Group()
-    group.declare(idempotent=True)
+    group.declare(idempotent=True, creates=True)
 
     async def join_too_late() -> None:
         async with Saga() as saga:

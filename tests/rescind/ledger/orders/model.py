@@ -121,8 +121,8 @@ def _list_saga_events(repeat: str, epoch: int) -> list[Event]:
     begin = f"{step}, 'tool', 1, '{repeat}', 'digest', '{{}}', {FAR_FUTURE_SECONDS}, %s, null, '{{}}'"
     events = [
         Event("every deadline passes", _expire, call="pg_temp.expire_deadlines()"),
-        _call("begin", _begin, "begin", begin % owner, 0),
-        _call("begin after a reset", _begin, "begin", begin % f"{owner} || ' reset'", 0),
+        _call("begin", _begin, "begin_step", begin % owner, 0),
+        _call("begin after a reset", _begin, "begin_step", begin % f"{owner} || ' reset'", 0),
         _call("seal with the step", partial(_seal, 1), "seal", f"'{seal_digest([KEY])}'", 0),
         _call("seal without the step", partial(_seal, 0), "seal", f"'{seal_digest([])}'", 0),
         _call("promote", _promote, "promote", "false"),

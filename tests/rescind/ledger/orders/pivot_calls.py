@@ -29,7 +29,9 @@ class Calls:
         # With these options, the ledger also checks for predecessors and for locks to release.
         options = json.dumps({"origin": {"run_id": f"run {run}"}, "isolation": {}, "min_version": 5})
         request = f"'request {min(step, BILLS[0])}', '{{}}', {FAR_FUTURE_SECONDS}, 'run {run}'"
-        return self.about("begin", step, f"'{{{step}}}', 'tool', 1, 'never', {request}, null, '{options}'")
+        return self.about(
+            "begin_step", step, f"'{{{step}}}', 'tool', 1, 'never', {request}, null, '{options}'"
+        )
 
     def finish(self, step: int, outcome: str, attempt: int = 1) -> str:
         result = "'1', true" if outcome == "applied" else "null, true"

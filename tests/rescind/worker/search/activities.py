@@ -200,7 +200,7 @@ def _declare_tool(declaration: Declaration) -> Tool[Any, Any]:
 
     @activity.defn
     async def find_charge(call: Call[Order]) -> Applied[Charge] | Absent:
-        kind, payment = _send("find", call.key)
+        kind, payment, _ = _send("find", call.key)
         return Applied(result=Charge(value=payment), partial=kind == "partial") if payment else Absent()
 
     return Tool(

@@ -1,7 +1,7 @@
 """Judges a life by the provider's books and the alerts, against a plain saga and against 0.9.0."""
 
 from collections.abc import Iterator
-from itertools import takewhile
+from itertools import pairwise, takewhile
 
 from tests.rescind.worker.search.declarations import get_depth
 from tests.rescind.worker.search.life import Ending, Life
@@ -13,6 +13,7 @@ _NOTICE_SUBJECTS = {
     "declined-effect": "effect remains",
     "unguarded-repeat": "refunded twice",
     "overruled-lookup": "refunded twice",
+    "missing-effect": "refunded twice",
     "skipped-baseline": "earlier effect removed",
 }
 """What each notice asks an operator to check. It excuses nothing else."""
@@ -63,8 +64,10 @@ def _check_books(life: Life) -> Iterator[str]:
 
 def _check_alerts(life: Life) -> Iterator[str]:
     ending = life.ending
-    if ending.alerts and not ending.disturbances:
+    if {*ending.alerts} - {"missing-effect"} and not ending.disturbances:
         yield "an undisturbed life alerts"
+    if "missing-effect" in ending.alerts and ("find:nothing", "undo:ok") not in pairwise(life.events):
+        yield "an alert about a missing effect is needless"
     has_alert = not _ADOPTION_ALERTS.isdisjoint(ending.alerts)
     calls = _list_open_calls(life)
     # Without idempotency, the lookup has shown that only the last call can have acted.
@@ -92,7 +95,7 @@ def _compare_with_twin(life: Life) -> Iterator[str]:
         elif (
             life.is_recorded
             and not twin.alerts
-            and (alerts := {*ending.alerts} - {*_ADOPTION_ALERTS, *_REQUEST_NOTICES})
+            and (alerts := {*ending.alerts} - {*_ADOPTION_ALERTS, *_REQUEST_NOTICES, "missing-effect"})
         ):
             yield f"the life was quiet on 0.9.0: {min(alerts)}"
 

@@ -73,6 +73,12 @@ DECISIONS = "approval unwanted approved pivot unfinished"
 SIDE_BY_SIDE = ("mixed", "old_workflows", "old_activities")
 
 NO_LOOKUP = both("lookup=None")
+AS_KIND = [
+    (
+        "tries=1), **complete(BOTH)",
+        "tries=1), writes=rescind.Create(lookup=find_by_key), **BOTH | {'lookup': None}",
+    )
+]
 NO_UNDO_KEY = [("payment.id, key=idempotency_key()", "payment.id, key=None")]
 NO_KEY = [("details.text, key=", "details.text, key=None))  # ")]
 KEYLESS_CALL = [*NO_KEY, *both("lookup=None, idempotent=False")]
@@ -230,6 +236,9 @@ EDITS = {
         Edit("docstring", [], [("Charge the card", "Take the payment")], "agent approval:tool"),
         Edit("rename_undo", [], RENAMED_UNDO, "sleeping stuck committed refunded_loop"),
     ],
+    "Replace options with [the kind that stands for them](api.md#undoable)": [
+        Edit("as_kind", [], AS_KIND, "sleeping retrying stuck committed"),
+    ],
     "Add or remove a lookup": [
         Edit(
             "add_lookup",
@@ -292,6 +301,9 @@ EDITS = {
             "sleeping retrying committed sleeping:tool sleeping:remote",
         ),
         Edit("add_quick", [], charge("quick=True"), "sleeping:tool"),
+    ],
+    "Add `ask_before_undo`": [
+        Edit("add_asking", [], saga("ask_before_undo=timedelta(seconds=1)"), "sleeping approval"),
     ],
     "Add `pivot`, `locks`, `parallel_undo`, `reference` or `read_only_calls`, or make a commit final": [
         Edit("add_pivot", [], saga("pivot=payout"), "sleeping approval paid loop"),
