@@ -45,12 +45,16 @@ from rescind._core.adapters._declines import (
 )
 from rescind._core.adapters._lookup import contradict_baseline, parse_baseline
 from rescind._core.adapters._step_kind import TOOL_KIND, has_state
-from rescind._core.contract._errors import RescindError, error_if_serializable, get_cause_message
+from rescind._core.contract._errors import (
+    RescindError,
+    error_if_serializable,
+    get_cause_message,
+    truncate_text,
+)
 from rescind._core.contract._models import Call, Repeat
 from rescind._core.ledger._errors import EffectFenced, LedgerError
 from rescind._core.ledger._requests import FinishRequest
 from rescind._core.protocol._evidence import Finding
-from rescind._core.protocol._formatting import truncate_text
 from rescind._core.protocol._states import RecordState
 from rescind._core.wire._request_log import Doubt
 from rescind._core.worker.coordination._step_notices import report_earlier_write, report_overruled_error
