@@ -144,8 +144,8 @@ def add_tools(
     """Add a `tools` node that runs each tool call in the model's last message as a saga step.
 
     The model node routes to `tools` whenever it makes a call, even a malformed one, and `tools` routes back.
-    Never call LangGraph's `interrupt()` in a node that runs steps, because it reruns the node. Steps that require
-    approval wait automatically.
+    After `interrupt()`, LangGraph runs a node again, and only its equal calls reuse their steps. See
+    docs/agent-frameworks.md. Steps that require approval wait automatically.
 
     Give any other node that only queries a model the metadata `"model_request": True`, so that it counts as a read.
     Such a node should add its text as a user message, because Anthropic and Gemini reject a conversation that ends with
