@@ -23,7 +23,6 @@ If the lookup still fails after the wait, the result depends on why it was neede
 """
 
 import math
-from contextlib import suppress
 
 from temporalio import activity
 
@@ -43,6 +42,15 @@ _OUTAGE_GAP_SECONDS = 60
 
 class LookupFailed(TooLate):
     """The lookup is to be repeated. The attempt is not counted. Histories and views rely on the class name."""
+
+
+async def measure_outage(tool: AnyTool, runtime: WorkerRuntime, address: EffectAddress) -> float:
+    """Record that the step's lookup has failed, and return the seconds for which it has kept failing."""
+    gap = _OUTAGE_GAP_SECONDS + 2 * tool.undo_timeout.total_seconds()
+    try:
+        return await runtime.ledger.record_lookup_failure(address, gap)
+    except LedgerUnavailable:
+        return 0  # the next attempt waits for the ledger, and then asks again
 
 
 async def wait_for_lookup(
@@ -74,11 +82,8 @@ async def wait_for_lookup(
     is_broken = tool.name in runtime.broken_lookups or not classify_error(error, tool.proves).try_again
     if is_optional and (is_broken or is_check):
         return
-    elapsed = 0.0
+    elapsed = await measure_outage(tool, runtime, address)
     limit = TIMINGS.lookup_retry_seconds
-    with suppress(LedgerUnavailable):  # the next attempt waits for the ledger, and then asks again
-        gap = _OUTAGE_GAP_SECONDS + 2 * tool.undo_timeout.total_seconds()
-        elapsed = await runtime.ledger.record_lookup_failure(address, gap)
     if elapsed >= limit:
         runtime.broken_lookups.add(tool.name)
     if is_brief or is_check:

@@ -221,7 +221,9 @@ class Compensation:
                 await self._calls.record_fact("was_seen", value=True)
             if isinstance(sighting.result, Applied) and returned.awaits_request:
                 await self._record_awaits_request(returned, value=False)
-            sighting = _late_effects.excuse_failed_look(self._tool, self._stored, sighting)
+            sighting = await _late_effects.excuse_failed_look(
+                self._calls, self._admission, self._stored, sighting
+            )
         if returned.was_recreated:  # another saga had undone what the baseline shows
             return replace(sighting, before=Baseline(lookup="absent"))
         return sighting

@@ -2,7 +2,7 @@
 
 A cloud may not list a new machine yet, and the compensation may take "not found" for success. If the lookup has never
 shown the effect, the undo therefore takes a *last look* once the provider's delay has passed. These functions say when
-that is, what its failure means, and whose effect it has found. They record nothing: `_compensation.py` acts on their
+that is, what its failure means, and whose effect it has found. They decide nothing: `_compensation.py` acts on their
 results, by the rules under "When the effect shows late" in `protocol/_undo_rules.py`. An undo that does not
 wait for its last look leaves it to `_last_look.py`.
 """
@@ -18,15 +18,18 @@ from rescind._core.adapters._step_kind import has_state
 from rescind._core.contract._models import Applied, Receipt
 from rescind._core.contract._tool import AnyTool
 from rescind._core.ledger._errors import LedgerUnavailable
+from rescind._core.ledger._step_row import UndoGo
 from rescind._core.protocol._evidence import Finding
 from rescind._core.protocol._payloads import LateLook, UndoInput
 from rescind._core.protocol._step_facts import StepFacts
 from rescind._core.protocol._undo_facts import UndoFacts
 from rescind._core.worker.lookup._fingerprints import identify_effect
-from rescind._core.worker.lookup._late_requests import compute_lag
+from rescind._core.worker.lookup._late_requests import compute_default_wait, compute_lag
 from rescind._core.worker.lookup._lookup import Sighting
+from rescind._core.worker.lookup._outages import measure_outage
 from rescind._core.worker.lookup._reused_names import has_generated_id
 from rescind._core.worker.runtime._runtime import WorkerRuntime
+from rescind._core.worker.undo._undo_calls import UndoCalls
 from rescind._core.worker.undo._undo_errors import build_ledger_wait
 
 _RUN_END_RESERVE = timedelta(seconds=10)
@@ -57,21 +60,26 @@ def compute_last_look_wait(
     return min(lag, time_left.total_seconds())
 
 
-def excuse_failed_look(tool: AnyTool, stored: StepFacts, sighting: Sighting) -> Sighting:
+async def excuse_failed_look(
+    calls: UndoCalls, admission: UndoGo, stored: StepFacts, sighting: Sighting
+) -> Sighting:
     """Turn a postponed lookup that keeps failing into an inconclusive one, unless the effect has appeared.
 
     The lookup found nothing right after the compensation. Earlier steps have been undone since, so it may now get a
     404 because the project in which it searches is gone.
     """
-    has_appeared = stored.was_seen and not (stored.undo and stored.undo.awaits_request)
-    if sighting.error is None or has_appeared:
+    tool = calls.tool
+    awaits_request = bool(stored.undo and stored.undo.awaits_request)
+    if sighting.error is None or (stored.was_seen and not awaits_request):
         return sighting
-    info = activity.info()
-    seconds_since_due = -compute_lag(tool, stored.returned_at)
-    seconds_since_scheduled = (info.started_time - info.scheduled_time).total_seconds()
-    looking_for = min(seconds_since_due, seconds_since_scheduled)
-    if seconds_since_due >= 0 and looking_for < TIMINGS.brief_lookup_retry_seconds:
-        return sighting  # the failure may be brief, so the lookup is repeated
+    if awaits_request:
+        seconds_since_due = -compute_default_wait(tool, admission.unanswered_for)
+    else:
+        seconds_since_due = -compute_lag(tool, stored.returned_at)
+    if seconds_since_due >= 0:
+        outage = await measure_outage(tool, calls.runtime, calls.runtime.effect_address(calls.params))
+        if min(seconds_since_due, outage) < TIMINGS.brief_lookup_retry_seconds:
+            return sighting  # the failure may be brief, so the lookup is repeated
     return replace(sighting, finding=Finding.INCONCLUSIVE, error=None)
 
 

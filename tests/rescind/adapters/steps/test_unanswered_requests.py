@@ -1,5 +1,6 @@
 """What a rollback waits for after a lost response. The provider's delay is an hour here, unless a test ends it."""
 
+import time
 from contextlib import nullcontext
 from datetime import timedelta
 
@@ -27,7 +28,7 @@ class Shop:
 
     def __init__(self):
         self.charges, self.calls, self.log, self.pager = {}, 0, [], Pager()
-        self.is_down, self.looks_after_refund = False, 0
+        self.is_down, self.looks_after_refund, self.brief_errors = False, 0, []
         self.after_release = lambda: None
 
     @activity.defn
@@ -44,6 +45,7 @@ class Shop:
         self.key = self.charges[idempotency_key()] = idempotency_key()
         self.calls += 1
         if self.calls == 1:
+            self.lost_at = time.monotonic()
             raise TimeoutError
         return self.key
 
@@ -56,6 +58,8 @@ class Shop:
         self.looks_after_refund += "refund" in self.log
         if self.is_down:
             raise LookupError("the order no longer exists")
+        if self.brief_errors:
+            raise self.brief_errors.pop()
         return self.charges.get(idempotency_key())
 
     def serve(self, app, **declared):
@@ -65,14 +69,14 @@ class Shop:
         return app.serve(*activities, operations=True, alerts=[self.pager], cache=10)
 
 
-def order(attempts, *, in_savepoint=False):
+def order(attempts, *, in_savepoint=False, **policy):
     async def run():
         async with (
             Saga(locks=[workflow.info().workflow_id]) as saga,
             saga.savepoint() if in_savepoint else nullcontext(),
         ):
             await call(Shop.reserve)
-            await call(Shop.charge, retry_policy=retries(attempts))
+            await call(Shop.charge, retry_policy=retries(attempts, **policy))
             raise ApplicationError("out of stock", type="OutOfStock")
 
     return run
@@ -125,6 +129,23 @@ async def test_late_request_still_reaches_the_caller_and_an_operator(app):
     shop.after_release = lambda: shop.charges.update({shop.key: shop.key})
     async with shop.serve(app):
         assert await app.run(order(attempts=2)) == "UndoIncomplete"
+        await eventually(lambda: shop.pager.alerts)
+
+
+@pytest.mark.parametrize("seconds_left", [0, 3], ids=["after the wait", "during the wait"])
+async def test_one_failed_lookup_does_not_hide_a_late_request(app, monkeypatch, seconds_left):
+    """The wait counts from the lost request, so it ends well before the same delay has passed for the retry."""
+    monkeypatch.setattr(TIMINGS, "brief_lookup_retry_seconds", 3600)
+    shop = Shop()
+
+    def land():
+        shop.charges[shop.key] = shop.key
+        shop.brief_errors.append(ConnectionError())
+        TIMINGS.default_provider_delay_seconds = time.monotonic() - shop.lost_at + seconds_left
+
+    shop.after_release = land
+    async with shop.serve(app):
+        assert await app.run(order(attempts=2, initial_interval=timedelta(seconds=2))) == "UndoIncomplete"
         await eventually(lambda: shop.pager.alerts)
 
 
