@@ -21,7 +21,8 @@ from rescind._core.protocol._saga_activities import REQUEST_UNDO_ACTIVITY, Reque
 from rescind._core.protocol._states import CLEARED_STATES
 from rescind._core.saga._block import SagaBlock
 from rescind._core.saga._cancellation import redeliver_cancellation, run_shielded
-from rescind._core.saga._partial_rollback import roll_back_records
+from rescind._core.saga._partial_rollback import roll_back_records, select_undoable
+from rescind._core.saga._patches import Patch
 from rescind._core.saga._registry import ensure_registry
 from rescind._core.saga._scheduling import start_internal_activity
 from rescind._core.saga._stack import undo_in_reverse
@@ -46,7 +47,7 @@ async def undo_one_step(own: SagaBlock, step: object) -> None:
 async def _resolve_step(context: SagaContext, step: object) -> str:
     """Return the full name of a step, given its name or the handle of its call."""
     if isinstance(step, str):
-        return context.steps.qualify(step)
+        return _resolve_name(context, context.steps.qualify(step))
     task: Any = getattr(step, "step_task", step)
     started = context.step_tasks.steps_by_task
     if _is_task(task):
@@ -59,6 +60,22 @@ async def _resolve_step(context: SagaContext, step: object) -> str:
         f"saga.undo was given a {type(step).__name__} that is not one step of this saga; nothing was undone. Pass the "
         "handle of an undoable call, or a step's name such as 'charge#1'"
     )
+
+
+def _resolve_name(context: SagaContext, step: str) -> str:
+    """Return the step that a name means. A step that is called again takes the number of the workflow's next call."""
+    other = context.steps.find_renumbered(step)
+    if other and Patch.UNDO_FAILED_STEPS.is_active():
+        raise SagaRefused(
+            f"{step} was not undone: an operator had a failed step called again, so the name can also mean {other}. "
+            "Pass the handle of the call to saga.undo"
+        )
+    return _follow_repeats(context, step)
+
+
+def _follow_repeats(context: SagaContext, step: str) -> str:
+    latest = context.steps.follow_repeats(step)
+    return latest if latest != step and Patch.UNDO_FAILED_STEPS.is_active() else step
 
 
 def _is_task(value: object) -> bool:
@@ -92,6 +109,7 @@ async def run_before_commit[T](context: SagaContext, undo: Coroutine[Any, Any, T
 
 async def _undo_in_open_saga(context: SagaContext, step: str) -> bool:
     """Roll back the step and return True, or return False if the whole saga began to be undone first."""
+    step = _follow_repeats(context, step)  # it may have been called again since its name was resolved
     records = [record for record in context.steps.records if record.step == step]
     if not records:
         records = await _load_records(context, step)
@@ -100,7 +118,7 @@ async def _undo_in_open_saga(context: SagaContext, step: str) -> bool:
         if record.stands and record.changed and is_irreversible:
             raise SagaRefused(f"{step} was not undone: {format_tool_name(record.tool)} is irreversible")
     context.rollbacks.withdraw_step(step)
-    await roll_back_records(context, [record for record in records if record.state not in CLEARED_STATES])
+    await roll_back_records(context, select_undoable(records))
     if all(record.state in CLEARED_STATES for record in records):
         return True
     if context.progress.is_closed:

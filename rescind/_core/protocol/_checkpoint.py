@@ -87,6 +87,7 @@ class SagaCheckpoint(FrozenModel):
         under: The position in the root saga, if this is a child saga.
         unannounced: Those of `beside` that can still cause an alert, if any.
         has_unchecked_writes: Whether the next run must check a model's success before it commits.
+        repeats: For each failed step that an operator had called again, the step that replaced it.
     """
 
     steps: int = 0
@@ -99,6 +100,7 @@ class SagaCheckpoint(FrozenModel):
     under: ChildSagaPosition | None = None
     unannounced: UnannouncedCalls | None = None
     has_unchecked_writes: bool = False
+    repeats: dict[str, str] = Field(default={}, exclude_if=lambda repeats: not repeats)
 
     def standing(self) -> Iterator[str]:
         """Yield the applied steps, including no-ops."""
@@ -142,6 +144,7 @@ class SagaCheckpoint(FrozenModel):
         grades: Iterable[Grade] = (),
         *,
         unannounced: UnannouncedCalls | None = None,
+        repeats: Mapping[str, str] | None = None,
     ) -> SagaCheckpoint:
         """Return a checkpoint that also covers one more run, whose steps must all be settled.
 
@@ -171,6 +174,7 @@ class SagaCheckpoint(FrozenModel):
             grades=tuple(grades),
             under=self.under,
             unannounced=unannounced,
+            repeats=dict(repeats or {}),
         )
 
     def payload(self) -> Payload:

@@ -47,12 +47,21 @@ class Mark:
 async def roll_back_to_mark(context: SagaContext, mark: Mark) -> list[Record]:
     """Implement `Saga.undo_to`, and return the undone records, newest first."""
     context.extension.drop_deferred(mark.deferred)
-    records = [record for record in context.steps.records[mark.steps :] if record.state not in CLEARED_STATES]
+    records = select_undoable(context.steps.records[mark.steps :])
     calls = context.passed_calls.list_undeclared(since=mark.calls)
     await roll_back_records(context, records)
     note_passed_calls(context, records, calls)
     raise_if_cancelled()
     return sort_newest_first(records)
+
+
+def select_undoable(records: Iterable[Record]) -> list[Record]:
+    """Return the steps that may have an effect, or that have failed and may yet be called again by an operator."""
+    return [
+        record
+        for record in records
+        if not _is_cleared(record) or (record.running and Patch.UNDO_FAILED_STEPS.is_active())
+    ]
 
 
 def note_passed_calls(context: SagaContext, records: list[Record], calls: Iterable[str]) -> None:

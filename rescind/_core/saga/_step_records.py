@@ -42,6 +42,7 @@ class StepRecords:
         self._step_prefix = f"{parent.step}/" if parent else ""
         self._seq_prefix = parent.seq if parent else ()
         self._numbers: Counter[str] = Counter(inherited.numbers)  # the last number of each step name
+        self._repeats = dict(inherited.repeats)
         self._records: list[Record] = []
         self._child_checkpoints: dict[str, SagaCheckpoint] = {}
         self.unlisted_counts = StepCounts(steps=inherited.steps, standing=len(inherited.changes()))
@@ -97,6 +98,28 @@ class StepRecords:
     def push(self, record: Record) -> None:
         """Add a step."""
         self._records.append(record)
+
+    def note_repeat(self, failed: str, record: Record) -> None:
+        """Note that this step is an operator's further call of a step that has failed."""
+        record.is_resumed = True
+        self._repeats[failed] = record.step
+
+    def follow_repeats(self, step: str) -> str:
+        """Return the step that now stands for this one, which is itself unless it was called again."""
+        while step in self._repeats:
+            step = self._repeats[step]
+        return step
+
+    def find_renumbered(self, step: str) -> str | None:
+        """Return the step that would have this name if no step had been called again, if that is another one."""
+        name, _, number = step.rpartition("#")
+        repeats = set(self._repeats.values())
+        if not (repeats and number.isdecimal()):
+            return None
+        numbered = (f"{name}#{each}" for each in range(1, self._numbers[name] + 1))
+        calls = dict(enumerate((each for each in numbered if each not in repeats), start=1))
+        meant = self.follow_repeats(calls.get(int(number), step))
+        return None if meant == self.follow_repeats(step) else meant
 
     def set_placement(self, step: str, queue: str | None, priority: Priority | None) -> None:
         """Record a step's task queue and priority, which its lookup and compensation keep."""
@@ -215,5 +238,11 @@ class StepRecords:
         records = (record.model_copy(update={"step": record.step[start:]}) for record in self._records)
         children = {step[start:]: checkpoint for step, checkpoint in self._child_checkpoints.items()}
         return self.inherited.and_then(
-            self._numbers, records, children, untracked_calls, self.list_grades(), unannounced=unannounced
+            self._numbers,
+            records,
+            children,
+            untracked_calls,
+            self.list_grades(),
+            unannounced=unannounced,
+            repeats=self._repeats,
         )

@@ -198,7 +198,7 @@ async def _record_and_raise(
         raise await _build_timeout_error(state, failed, finished.state)
     if _has_found_incomplete_work(state, error) and (earlier := await _fetch_earlier_error(state)):
         raise _repeat_earlier_error(earlier, finished.state) from earlier
-    raise _build_call_error(state, failed, finished.state) from to_cause_with_body(error)
+    raise _build_call_error(state, failed, classified, finished.state) from to_cause_with_body(error)
 
 
 def _classify(state: ForwardState, error: Exception, attempt: AttemptContext) -> _Classification:
@@ -432,10 +432,14 @@ async def _build_timeout_error(state: ForwardState, failed: _FailedCall, recorde
     return timeout_error(kind, recorded, cause=await _existing_activities.fetch_previous_error())
 
 
-def _build_call_error(state: ForwardState, failed: _FailedCall, recorded: RecordState) -> ApplicationError:
+def _build_call_error(
+    state: ForwardState, failed: _FailedCall, classified: _Classification, recorded: RecordState
+) -> ApplicationError:
     is_listed = state.kind.is_rejection(failed.error)
     final_state = RetryState.NON_RETRYABLE_FAILURE if is_listed else None
     is_listed_as_final = failed.is_definite and state.kind.rejects_non_retryable
+    # A classifier calls both a declined card and a missing permission final, so the status tells them apart.
+    is_declined_payment = not classified.evidence.try_again and 402 in find_statuses(failed.error)
     return _failures.to_application_error(
         failed.error,
         failed.evidence,
@@ -445,5 +449,8 @@ def _build_call_error(state: ForwardState, failed: _FailedCall, recorded: Record
         definite=failed.is_definite and not state.repeats_found_effect,
         retry_state=RetryState.TIMEOUT if failed.is_out_of_time else final_state,
         requests=state.doubtful_requests,
-        is_decline=is_listed or is_listed_as_final or isinstance(failed.error, Refused),
+        is_decline=is_listed
+        or is_listed_as_final
+        or is_declined_payment
+        or isinstance(failed.error, Refused),
     )

@@ -5,17 +5,18 @@ import json
 from contextlib import suppress
 from datetime import timedelta
 
+import httpx
 import pytest
 from temporalio import activity, workflow
 from temporalio.exceptions import ActivityError, ApplicationError
 
-from rescind import Create, Risk, Saga, get_saga_report, idempotency_key, undoable
+from rescind import Create, Risk, Saga, SagaRefused, get_saga_report, idempotency_key, undoable
 from rescind._core.protocol._system_workflows import reconciliation_id
 from rescind.cli._app import app as rescind
-from rescind.evidence import Refused
+from rescind.evidence import Refused, http
 from rescind.ledger import Ledger
 from rescind.recovery import Sweeping
-from tests.rescind.adapters.steps.app import App, call, get_outcome, retries
+from tests.rescind.adapters.steps.app import App, RunBody, call, get_outcome, retries
 from tests.rescind.adapters.steps.books import NO_DELAY, Declined, get_saga, undo_as_sweeper
 from tests.rescind.alerts.pager import Pager
 from tests.rescind.namespaces import new_namespace
@@ -150,6 +151,74 @@ async def in_savepoint():
 async def test_other_failures_do_not_wait(app, error, body, outcome):
     async with Cloud(app, dns=error).serve():
         assert await app.run(body) == outcome
+
+
+@pytest.mark.parametrize(("status", "waits"), [(402, False), (403, True)])
+async def test_classified_error_waits_unless_it_is_a_declined_payment(app, status, waits):
+    request = httpx.Request("POST", "https://cloud.example/dns")
+    error = httpx.HTTPStatusError("no", request=request, response=httpx.Response(status, request=request))
+    async with Cloud(app, dns=error).serve(classify_error=http.proves):
+        handle = await app.start(provision(timedelta(milliseconds=100)))
+        assert await get_outcome(handle) == "ActivityError"
+        assert ("no operator decided" in (await get_saga_report(handle)).steps[2].error) is waits
+
+
+@pytest.mark.parametrize("is_continued", [False, True], ids=["same run", "next run"])
+@pytest.mark.parametrize(
+    ("step", "outcome", "left"),
+    [
+        ("create#1", None, ["dns", "trial"]),
+        ("create#2", None, ["network", "trial"]),
+        ("create#3", "ambiguous", ["network", "dns", "trial"]),
+        ("create#4", None, ["network", "dns"]),
+    ],
+)
+async def test_undo_by_name_after_a_resume_reaches_its_step_or_is_refused(
+    app, step, outcome, left, is_continued
+):
+    async def run():
+        async with Saga(ask_before_undo=HOUR) as saga:
+            if not workflow.info().continued_run_id:
+                for kind in ("network", "dns", "trial"):
+                    await call(Cloud.create, kind, retry_policy=retries(1))
+                if is_continued:
+                    workflow.continue_as_new(None)
+            try:
+                await saga.undo(step)
+            except SagaRefused:
+                return "ambiguous"
+            finally:
+                await saga.commit(final=True)
+
+    cloud = Cloud(app, dns=PermissionError())
+    async with cloud.serve():
+        handle = await cloud.start_waiting(run)
+        cloud.errors.clear()
+        await cloud.run("approve", handle.id)
+        assert await handle.result() == outcome
+    assert list(cloud.resources.values()) == left
+
+
+@pytest.mark.parametrize("by", ["handle", "name", "mark"])
+async def test_undo_of_a_waiting_step_ends_its_wait(app, by):
+    async def run():
+        async with Saga(ask_before_undo=HOUR) as saga:
+            await call(Cloud.create, "network")
+            mark = saga.mark()
+            dns = call(Cloud.create, "dns", retry_policy=retries(1))
+            await workflow.wait_condition(lambda: workflow.instance().is_resumed)
+            await (saga.undo_to(mark) if by == "mark" else saga.undo(dns if by == "handle" else "create#2"))
+            await asyncio.gather(dns, return_exceptions=True)
+            await saga.commit(final=True)
+
+    cloud = Cloud(app, dns=PermissionError())
+    async with cloud.serve():
+        handle = await cloud.start_waiting(run)
+        cloud.errors.clear()
+        await handle.signal(RunBody.resume)
+        await handle.result()
+        await eventually(lambda: cloud.pager.alerts[-1].is_all_clear)
+    assert cloud.created == list(cloud.resources.values()) == ["network"]
 
 
 async def test_only_resume_and_reject_are_accepted_and_no_sweep_reports_the_wait(app):
