@@ -18,7 +18,7 @@ from rescind._core.ledger._retention import DEFAULT_BATCH_SIZE, MAX_BATCH_SIZE
 from rescind._core.protocol._formatting import escape_control_characters
 from rescind._durations import parse_age
 from rescind._operator._errors import ExitCode, Stopped
-from rescind.cli._ledger_retention import export_to_file, purge_and_print, verify_file
+from rescind.cli._ledger_retention import ID_FORM, export_to_file, purge_and_print, verify_file
 from rescind.cli._options import CommandGroup, JsonOption, parse_option, print_json
 from rescind.ledger import Ledger, LedgerError, Verified, install
 
@@ -155,8 +155,8 @@ async def _verify_and_print(dsn: str, prefix: str, *, as_json: bool) -> None:
         result = await ledger.verify(prefix)
     if prefix and not result.sagas and not result.differences:
         raise Stopped(
-            f"No saga's full ID starts with {prefix!r}. Nothing was verified. Full IDs have the form "
-            "NAMESPACE_ID/WORKFLOW_ID/RUN_ID; omit --saga to verify all sagas.",
+            f"No saga's full ID starts with {prefix!r}. Nothing was verified. {ID_FORM} Omit --saga to "
+            "verify all sagas.",
             ExitCode.BAD_INPUT,
         )
     _print_verification(

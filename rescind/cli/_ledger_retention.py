@@ -17,6 +17,10 @@ from rescind._operator._errors import ExitCode, Stopped
 from rescind.cli._options import print_json
 from rescind.ledger import Ledger, LedgerError, PurgeResult, Verified, verify_export
 
+ID_FORM = (
+    "The ledger's IDs have the form NAMESPACE_ID/WORKFLOW_ID/RUN_ID, and `temporal operator namespace describe` "
+    "prints a namespace's ID."
+)
 _STANDARD_STREAM = Path("-")
 _PROGRESS_INTERVAL_SECONDS = 2.0
 
@@ -103,6 +107,8 @@ async def purge_and_print(
     )
     for reason, count in result.kept.most_common():
         typer.echo(f"Kept {count}: {reason}.")
+    if prefix and not (result.purged or result.kept):
+        typer.echo(f"No saga of that age has an ID that starts with {prefix!r}. {ID_FORM}")
 
 
 class _ProgressPrinter:

@@ -100,6 +100,7 @@ async def test_commands_do_not_fall_back_to_older_saga_after_purge(
         purge = ("ledger", "purge", "--older-than", "0s")
         await deployment.cli(*purge, "--dsn", deployment.environment["RESCIND_LEDGER_DSN"], code=4)
         await deployment.cli(*purge, "--dry-run")
+        assert "NAMESPACE_ID/" in await deployment.cli(*purge, "--saga", "order")
         await deployment.cli("ledger", "export", str(file))
         assert len(await ledger.sagas()) == 2
         await deployment.cli(*purge)
