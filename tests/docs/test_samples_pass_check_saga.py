@@ -34,6 +34,7 @@ SCENARIOS = {
     "subscription": ("docs/pivot.md", "market.py", OWN_ACCOUNTS),
     "payout_run": ("docs/pivot.md", "market.py", OWN_ACCOUNTS),
     "concurrent_payouts": ("docs/pivot.md", "market.py", OWN_ACCOUNTS),
+    "provision": ("docs/pivot.md", "provision.py", [('{"dns"}', "set()")]),
     "invoice": ("docs/approvals.md", "invoices.py", [("Saga(", "Saga(approved=[send_invoice], ")]),
     "agent": ("docs/agents.md", "assistant.py", [("Saga()", 'Saga(approved=["ship_express"])')]),
     "pay_once": (
@@ -58,6 +59,7 @@ CHECKED_BY = {
     "sale": {"pivot": "market.py:Sale transfer.py"},
     "subscription": {"pivot": "market.py:Subscription"},
     "payout_run": {"pivot": "market.py:PayoutRun"},
+    "provision": {"pivot": "provision.py:Provision"},
     "invoice": {"approvals": "invoices.py:InvoiceOrder"},
     "agent": {"agents": "assistant.py:Assistant toolbox.py"},
     "pay_once": {"agents": "pay_once.py"},
@@ -100,9 +102,6 @@ CHECKED_BY = {
     },
     "docs/test_database_samples.py::test_step_with_its_key_in_a_unique_column_passes_check_saga_on_sqlite": {
         "recipes": "bookings.py"
-    },
-    "workflows/test_at_every_step.py::test_trip_completes_or_is_undone_with_fault_at_each_step": {
-        "README": "airline_seats.py book_trip.py:BookTrip"
     },
     "docs/test_agents_page.py::test_agent_passes_the_pages_fault_test_without_faults_in_model_requests": {
         "agents": "own_account.py vouchers.py"

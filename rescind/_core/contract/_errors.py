@@ -270,9 +270,8 @@ def error_if_serializable(error: BaseException) -> BaseException | None:
             break
         kept.append(link)
     if kept and (kept[-1].__cause__ is not None or _has_secret_in_context(kept[-1])):
-        object.__setattr__(
-            kept[-1], "__cause__", None
-        )  # also for a frozen dataclass; it suppresses the context too
+        # This also works for a frozen dataclass, and suppresses the context too.
+        object.__setattr__(kept[-1], "__cause__", None)
     return error if kept else None
 
 

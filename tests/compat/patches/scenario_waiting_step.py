@@ -1,12 +1,15 @@
 """A step fails without an effect, and waits in vain for an operator."""
 
+from contextlib import suppress
 from datetime import timedelta
 
 from temporalio import activity, workflow
 from temporalio.common import RetryPolicy
+from temporalio.exceptions import FailureError
 
 with workflow.unsafe.imports_passed_through():
     from rescind import Risk, Saga, undoable
+    from tests.compat.patches.scenario_pivot import post_parcel
 
 
 @activity.defn
@@ -31,5 +34,26 @@ class PublishZone:
             )
 
 
-SCENARIOS = {"rescind-asks-before-undo": PublishZone}
-ACTIVITIES = [publish_zone]
+@workflow.defn
+class WithdrawZone:
+    """Undoes a step while it waits past the pivot, and commits without it."""
+
+    @workflow.run
+    async def run(self, patch: str) -> None:
+        once = workflow.ActivityConfig(
+            start_to_close_timeout=timedelta(seconds=10), retry_policy=RetryPolicy(maximum_attempts=1)
+        )
+        async with Saga(
+            pivot=post_parcel, approved=[post_parcel, publish_zone], approval_within=timedelta(seconds=15)
+        ) as saga:
+            await workflow.execute_activity(post_parcel, patch, **once)
+            zone = workflow.start_activity(publish_zone, **once)
+            await workflow.sleep(8)
+            await saga.undo(zone)
+            with suppress(FailureError):
+                await zone
+            await saga.commit()
+
+
+SCENARIOS = {"rescind-asks-before-undo": PublishZone, "rescind-undoes-failed-steps": WithdrawZone}
+ACTIVITIES = [post_parcel, publish_zone]

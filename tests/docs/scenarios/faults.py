@@ -147,6 +147,19 @@ async def test_concurrent_payouts(check_market):
     assert lost & {"undo of withdraw", "undo of withdraw of saga 2"}, str(report)
 
 
+async def test_provision(check):
+    cloud = import_module("provision")
+    await check(
+        cloud.Provision,
+        new_id,
+        lambda tenant: sorted(
+            each.partition("/")[2] for each in [*cloud.resources.values()] if each.startswith(f"{tenant}/")
+        ),
+        activities=[cloud.create_resource, cloud.delete_resource],
+        undone=["create_resource", "create_resource#2", "create_resource#3", "create_resource#4"],
+    )
+
+
 async def test_invoice(check):
     invoices = import_module("invoices")
     activities = [invoices.charge, invoices.refund, invoices.send_invoice]

@@ -94,10 +94,11 @@ def test_error_with_cyclic_cause_is_formatted_and_classified() -> None:
     ring = SSLError(endpoint_url="https://s3", error="lost")
     ring.__cause__ = ring
     assert get_cause_message(ring) == str(ring)
-    assert error_if_serializable(ring) is None
     evidence = proves(ring)
     assert evidence is not None
     assert not evidence.nothing_happened
+    assert error_if_serializable(ring) is ring
+    assert ring.__cause__ is None
 
 
 class Meet(Request):

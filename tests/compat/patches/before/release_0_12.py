@@ -1,6 +1,6 @@
 """Runs of 0.12.0."""
 
-from tests.compat.patches import scenario_long_task
+from tests.compat.patches import scenario_long_task, scenario_waiting_step
 from tests.compat.patches import scenario_omitted_arguments as arguments
 from tests.compat.patches.before.stage import Scenario
 
@@ -9,6 +9,7 @@ SCENARIOS = {
     "rescind-commits-quick-steps-locally": Scenario(
         scenario_long_task.PrintSlowly, plugin={"quick_steps": True}
     ),
+    "rescind-undoes-failed-steps": Scenario(scenario_waiting_step.WithdrawZone),
 }
 TOOLS = []
-ACTIVITIES = [*arguments.ACTIVITIES, *scenario_long_task.ACTIVITIES]
+ACTIVITIES = [*arguments.ACTIVITIES, *scenario_long_task.ACTIVITIES, *scenario_waiting_step.ACTIVITIES]

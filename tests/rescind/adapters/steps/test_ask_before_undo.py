@@ -21,6 +21,7 @@ from tests.rescind.adapters.steps.books import NO_DELAY, Declined, get_saga, und
 from tests.rescind.alerts.pager import Pager
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.recovery.conftest import look_once
+from tests.rescind.recovery.staged import install_ledger
 from tests.rescind.sagas import Sagas, eventually, until
 from tests.support.commands import invoke_async, point_at
 
@@ -73,6 +74,12 @@ def provision(wait=HOUR, kinds=KINDS, **options):
         return "provisioned"
 
     return run
+
+
+@pytest.fixture(scope="module")
+def ledger_dsn(stack_environment):
+    """`unresolved` and `--tool` see all sagas of the ledger, and those of other modules also have a `create`."""
+    return install_ledger(stack_environment)[1]
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 from temporalio import activity
 
-from rescind import RecordState, Retries, get_saga_report, idempotency_key, undoable
+from rescind import Create, RecordState, Retries, get_saga_report, idempotency_key, undoable
 from rescind.evidence import NothingHappened, Refused
 from tests.docs.pages import find_blocks
 from tests.rescind.adapters.steps.app import SECOND, App, call, get_outcome, in_saga
@@ -49,8 +49,9 @@ async def test_error_is_retried_as_documented(
 
     retries = Retries(maximum_attempts=3, initial_interval=SECOND / 20)
     names = {"charge": charge, "refund": refund, "CardDeclined": CardDeclined, "RateLimited": RateLimited}
+    names |= {"Create": Create, "find_payment": find_payment}
     sample = dict(find_blocks("docs/errors.md", "file"))["declaration.py"]
-    exec(sample, names | {"find_payment": find_payment, "undoable": partial(undoable, undo_retries=retries)})
+    exec(sample, names | {"undoable": partial(undoable, undo_retries=retries)})
 
     async with app.serve(charge, refund):
         handle = await app.start(in_saga(lambda: call("charge"), fail=True))

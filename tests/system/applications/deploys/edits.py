@@ -348,7 +348,7 @@ EDITS = {
             "existing",
         ),
     ],
-    "Add `restores` to a step": [Edit("add_restores", NO_LOOKUP, RESTORES, "sleeping committed")],
+    "Make a step an `Overwrite`": [Edit("add_restores", NO_LOOKUP, RESTORES, "sleeping committed")],
     "Rename a request's field, add a required one, or narrow a type": [
         Edit("rename_field", [], RENAMED_FIELD, "sleeping committed", safe=[*RENAMED_FIELD, *UPGRADE]),
         Edit("require_field", [], REQUIRED_FIELD, "committed", safe=[*REQUIRED_FIELD, *UPGRADE]),
