@@ -13,7 +13,7 @@ from hypothesis.internal.conjecture import providers
 from embedded.botocore_files import read_once
 from rescind_dev._docker import NO_DOCKER_HOST
 from rescind_dev.user_directory import DIRECTORY_VARIABLE
-from tests.support import exemptions, logs, schedule, sdk_limits
+from tests.support import environ, exemptions, logs, schedule, sdk_limits
 from tests.support.app import connect_app, ledger_dsn
 from tests.support.application import application, empty_operations_queue, idle_application
 from tests.support.leftovers import nothing_left_open, pytest_collection_finish
@@ -78,7 +78,7 @@ def pytest_configure(config: pytest.Config) -> None:
     On a busy machine, garbage collection can push a workflow task past its 2 s limit. Temporal retries the task, so
     a task that is always too slow still fails its test.
     """
-    for plugin in (exemptions, logs, schedule, sdk_limits):
+    for plugin in (environ, exemptions, logs, schedule, sdk_limits):
         config.pluginmanager.register(plugin)
     config.addinivalue_line(
         "filterwarnings", "ignore:(?s).*_InterruptDeadlockError:pytest.PytestUnraisableExceptionWarning"

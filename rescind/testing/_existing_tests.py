@@ -37,6 +37,7 @@ from rescind._core.worker.runtime._application_calls import WrapperInterceptor
 from rescind._temporal_compat import get_activity_name
 from rescind.evidence import Evidence, Refused
 from rescind.evidence._classification import MockEvidence
+from rescind.testing._variables import set_variable
 from rescind.testing.saga._interceptor import FaultInterceptor, end_wait_before_undo
 
 
@@ -65,7 +66,7 @@ def add_plugin_everywhere(ledger: str) -> Generator[None]:
         mock.patch.object(Client, "connect", classmethod(connect_with_plugin)),
         mock.patch.object(Replayer, "__init__", init_with_plugin),
         # The application's own `RescindPlugin()` must not reach the ledger of `rescind dev` or of production.
-        mock.patch.dict(os.environ, RESCIND_LEDGER_DSN=ledger),
+        set_variable("RESCIND_LEDGER_DSN", ledger),
         # A test that breaks its fake provider also breaks the lookup, and will not repair it.
         mock.patch.object(TIMINGS, "lookup_retry_seconds", TIMINGS.brief_lookup_retry_seconds),
         # The time-skipping server has neither schedules nor a list of search attributes.

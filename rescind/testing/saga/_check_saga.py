@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import os
 import time
 import uuid
 from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
@@ -11,7 +10,6 @@ from contextlib import AsyncExitStack, contextmanager
 from datetime import timedelta
 from functools import cache
 from typing import Any
-from unittest import mock
 
 from temporalio.client import Client, Plugin, WorkflowExecutionStatus
 from temporalio.runtime import LoggingConfig, Runtime, TelemetryConfig, TelemetryFilter
@@ -23,6 +21,7 @@ from rescind._core.plugin._worker_setup import get_worker_setup
 from rescind._temporal_compat import get_workflow_name, is_dynamic_workflow
 from rescind.testing import _advice
 from rescind.testing._temporal import own_temporal
+from rescind.testing._variables import set_variable
 from rescind.testing.saga._broken_undos import find_broken_undos
 from rescind.testing.saga._expected_state import ExpectedState
 from rescind.testing.saga._exploration import FaultExplorer
@@ -188,7 +187,7 @@ async def check_saga(
         runner = FaultRunner(temporal, application, at_a_time)
         main = {"workflows": list(dict.fromkeys([workflow, *workflows])), "activities": activities}
         for worker_queue, options in [(queue, {**main, **(worker or {})}), *(workers or {}).items()]:
-            with mock.patch.dict(os.environ, RESCIND_ALERT_URLS=""):  # an injected fault must page nobody
+            with set_variable("RESCIND_ALERT_URLS", ""):  # an injected fault must page nobody
                 saga_worker = Worker(
                     temporal, task_queue=worker_queue, **_build_worker_options(options, runner)
                 )
