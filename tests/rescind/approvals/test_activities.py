@@ -99,6 +99,7 @@ async def test_request_is_recorded_with_its_secrets_masked_but_bound_to_them(wor
     assert recorded == {
         "run": "reset",
         "digest": OLD.digest,
+        "is_before_undo": False,
         "people": 2,
         "seconds": 60,
         "labels": labels,

@@ -53,7 +53,9 @@ async def ask(run, approvals, record, approvers=1):
 async def ask_after_failure(run, approvals, record, approvers=0, watch=asyncio.Future):
     record.state, record.error = RecordState.ABSENT, "declined"
     return await run.start(
-        approvals.wait_after_failure(record, risk=Risk.HIGH, approvers=approvers, watch=watch)
+        approvals.wait_after_failure(
+            record, risk=Risk.HIGH, approvers=approvers, watch=watch, before_undo=None
+        )
     )
 
 
@@ -397,7 +399,9 @@ async def test_step_that_was_given_up_before_it_failed_asks_no_operator(run, cau
     async def fail_late():
         with suppress(asyncio.CancelledError):  # as the SDK does if the activity fails anyway
             await run.start_activity("", None, activity_id="mail#1")
-        await approvals.wait_after_failure(record, risk=Risk.HIGH, approvers=0, watch=asyncio.Future)
+        await approvals.wait_after_failure(
+            record, risk=Risk.HIGH, approvers=0, watch=asyncio.Future, before_undo=None
+        )
 
     step = await run.start(fail_late())
     if cause == "saga.undo":

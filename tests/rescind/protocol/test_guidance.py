@@ -22,6 +22,7 @@ STEPS = {
     Case.INCOMPLETE: replace(FAILED, state=RecordState.APPLIED),
     Case.PENDING: replace(FAILED, state=RecordState.APPLIED, is_pending=True),
     Case.FORWARD_IN_DOUBT: replace(IN_DOUBT, goes_forward=True),
+    Case.WAITS_BEFORE_UNDO: replace(FAILED, goes_forward=False),
     Case.UNREPEATED: replace(STUCK, is_unrepeated=True, has_unknown_undo=True),
     Case.HELD_BACK: replace(STUCK, how=UnresolvedReason.FAILED, waits_for_pivot=True),
     Case.UNANSWERED: replace(STUCK, has_unknown_undo=True),

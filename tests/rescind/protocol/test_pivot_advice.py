@@ -33,7 +33,8 @@ COMMANDS = {
     "reject": "ops reject order/run --step {} --note REASON",
 }
 STEPS = {
-    "being undone": ("bill#1", {"goes_forward": False}, ""),
+    "being undone": ("bill#1", {"goes_forward": False, "has_failed": False}, ""),
+    "waiting before the rollback": ("bill#1", {"goes_forward": False}, "resume reject"),
     "in doubt": ("bill#1", {"has_failed": False}, "confirm absent"),
     "in doubt after the workflow has stopped": (
         PIVOT,

@@ -10,7 +10,7 @@ from temporalio import workflow
 from temporalio.exceptions import ApplicationError
 from temporalio.worker import Worker
 
-from rescind import Saga
+from rescind import Increment, Saga
 from rescind._core.adapters._undoable import UNDOABLE_ACTIVITIES
 from rescind._core.alerts._models import redact_alert
 from rescind.cli._app import app
@@ -55,9 +55,7 @@ async def test_advised_declaration_undoes_the_stuck_step_and_later_ones(
 
     @asynccontextmanager
     async def deploy(**options: Any) -> AsyncGenerator[None]:
-        step = undoable_transaction(
-            get_client, add_to_cart, undo=remove_from_cart, acts_on=("cart/{item}",), **options
-        )
+        step = undoable_transaction(get_client, add_to_cart, undo=remove_from_cart, **options)
         try:
             client = await connect_app(alerts=[channel])
             async with Worker(client, task_queue=queue, workflows=[OrderTea], activities=step.activities):
@@ -82,12 +80,12 @@ async def test_advised_declaration_undoes_the_stuck_step_and_later_ones(
         return [each for each in channel.alerts if "add_to_cart" in each.text]
 
     site.sql("create table cart as select 7 as id, 'tea' as item, 0 as n; grant all on cart to public")
-    async with deploy(creates=True):
+    async with deploy(acts_on=("cart/{item}",), creates=True):
         assert [await order(is_declined=False), await order(is_declined=True)] == [None, "UndoIncomplete"]
         await eventually(list_alerts)
         alert = list_alerts()[0]
-        assert all("detect_conflicts=False" in each.text for each in (alert, redact_alert(alert)))
+        assert all("writes=Increment(" in each.text for each in (alert, redact_alert(alert)))
         assert await retry() == 2
-    async with deploy(detect_conflicts=False):
+    async with deploy(writes=Increment()):
         assert await retry() == 1
         assert (await order(is_declined=True), site.sql("select n from cart")) == ("Declined", [(1,)])

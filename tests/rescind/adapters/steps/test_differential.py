@@ -25,6 +25,7 @@ ROOT = Path(__file__).parents[4]
 DIFFERENCES: dict[str, dict[str, str] | str] = {
     "Lookups": {"found_by_lookup": "outcome calls infos"},
     "No blind retry": {"not_safe_to_repeat": "calls infos"},
+    "Watched requests": "wire/test_steps.py",
     "Fewer retries": "worker/rules/errors.txt",
     "Final errors": {"rejected_error": "outcome calls infos", "invalid_argument": "outcome"},
     "Failed calls": "saga/test_rules.py",
