@@ -329,9 +329,9 @@ SAGAS: dict[str, tuple[Club, dict[str, Any], tuple[Fault, RunVerdict, str] | Non
     "not by key": (
         Club(on_repeat="decline", searches_by="member"),
         {"lookup_by_key": True, "idempotent": False},
-        (REQUEST_LOST, LOST_WORK, "`lookup_by_key=True`"),
+        (REQUEST_LOST, LOST_WORK, "`writes=CreateNamed(...)`"),
     ),
-    "second effect": (Club(searches_by="member"), ID_BY_MEMBER, (REPEATED, SILENT, "different IDs")),
+    "second effect": (Club(searches_by="member"), ID_BY_MEMBER, (REPEATED, SILENT, "an effect of its own")),
     "undeclared lag": (Club(lag=math.inf), {}, (EARLY, SILENT, "`max_provider_delay` is missing")),
     "no keys": (Club(honours_keys=False), {}, (Fault.LOST_ONCE, RunVerdict.DIFFERENT, "`idempotent=True`")),
 }
