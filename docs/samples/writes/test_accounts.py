@@ -5,6 +5,7 @@ import pytest
 from accounts import App, Onboard, Signup
 from fake_cloud import Cloud
 from rescind.testing import Fault
+from rescind.testing.plugin import CheckSaga
 
 cloud = Cloud()
 app = App(cloud)
@@ -14,13 +15,13 @@ ACTIVITIES = [
 ]
 
 
-def new_signup():
+def new_signup() -> Signup:
     tenant = uuid4().hex
     cloud.plans[tenant], cloud.trials[tenant] = "free", "14 days"
     return Signup(tenant, "staff", "pro")
 
 
-def read_account(signup):
+def read_account(signup: Signup) -> dict[str, object]:
     tenant = signup.tenant
     return {
         "login": tenant in cloud.logins,
@@ -33,7 +34,7 @@ def read_account(signup):
 
 
 @pytest.mark.asyncio
-async def test_onboard(rescind_check_saga, rescind_test_plugin):
+async def test_onboard(rescind_check_saga: CheckSaga, rescind_test_plugin: None) -> None:
     faults = [Fault.LOST_ONCE, Fault.REGRETTED, Fault.REPEATED, Fault.LOOKUP_CONTRACT]
     report = await rescind_check_saga(Onboard, new_signup, read_account, activities=ACTIVITIES, faults=faults)
     report.require()
