@@ -28,7 +28,11 @@ class Pager:
             await self.gate.wait()
 
     def was_alerted(self, order: Handle) -> bool:
-        return any(alert.number and order.id in alert.text for alert in self.alerts)
+        """The notice of a repair does not count, because it names every saga that was active."""
+        return any(
+            alert.number and order.id in alert.text and alert.group_key != "lost-writes"
+            for alert in self.alerts
+        )
 
 
 class BrokenChannel:
