@@ -3,6 +3,7 @@
 import ast
 import re
 import socket
+from contextlib import suppress
 from datetime import timedelta
 from typing import Any
 
@@ -13,6 +14,7 @@ import redis
 import stripe
 from botocore.config import Config
 from temporalio import activity
+from temporalio.exceptions import ApplicationError
 
 from rescind import (
     Applied,
@@ -135,6 +137,36 @@ async def test_rate_limit_after_the_main_write_does_not_repeat_that_write(shop: 
     shop.declare(bill, undo, writes=Create(lookup=find), classify_error=http.proves)
     await shop.run()
     assert (shop.api.writes["/tickets"], len(undone)) == ([], 1)
+
+
+async def test_repeat_that_is_refused_does_not_adopt_the_half_of_a_rate_limited_call(shop: Shop):
+    def bill() -> str:
+        if shop.find():
+            raise ApplicationError("this key was already used", non_retryable=True)
+        shop.post("/tickets", idempotency_key())
+        shop.post("/send")
+        return "ticket"
+
+    def undo() -> None:
+        shop.api.writes["/tickets"].pop()
+
+    shop.api.script["/send"] = [429]
+    shop.declare(bill, undo, writes=Create(lookup=shop.find), idempotent=True, classify_error=http.proves)
+    outcome, report = await shop.run()
+    assert (outcome, shop.api.writes["/tickets"], report.is_fully_undone) == ("ActivityError", [], True)
+
+
+async def test_step_in_doubt_also_reports_that_its_client_has_resent_the_write(shop: Shop):
+    def send() -> None:
+        with suppress(httpx.HTTPStatusError):
+            shop.post("/tickets")
+        shop.post("/tickets")
+
+    shop.api.script["/tickets"] = [504, 504]
+    shop.declare(send)
+    outcome, _ = await shop.run(alerts=2)
+    assert outcome == "UndoIncomplete"
+    assert any(alert.group_key.startswith("resent-request") for alert in shop.pager.alerts)
 
 
 async def test_decline_after_another_write_is_listed_until_the_printed_remedy_is_pasted(shop: Shop):

@@ -459,7 +459,9 @@ class ForwardAttempt:
                 await self._state.failures.report_adoption(self.runtime, self.params, sighting)
                 return _ToolResult(sighting.result.result, recovered=True)
             self._note_found_id(call)
-            self._state.repeats_found_effect = sighting.finding is Finding.OWN_EFFECT
+            self._state.repeats_found_effect = (
+                sighting.finding is Finding.OWN_EFFECT and not self._state.failures.has_stopped_early
+            )
             has_no_effect_yet = admission.ask and sighting.finding is Finding.NOTHING
             # Only with `ask` does the ledger hold back the next attempt until this one's deadline. Without it, a call
             # with a new deadline could overlap that attempt.

@@ -355,6 +355,7 @@ def _add_failure(state: ForwardState, error: Exception, classified: _Classificat
         has_found_nothing=state.sighting.finding is Finding.NOTHING,
         has_failed_lookup=state.sighting.finding is Finding.FAILED,
         may_be_repeat=_may_be_refused_as_repeat(state, error),
+        follows_write=bool(classified.withdrawn_by and not state.requests.find_lost_write()),
         forbids_repeat=state.forbids_repeat,
         baseline=state.baseline,
     )

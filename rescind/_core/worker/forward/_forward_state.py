@@ -57,7 +57,7 @@ class ForwardState:
         failures: What the step's earlier errors have shown.
         recorded_error: The latest of those errors, as `Type: message`.
         is_first_call: Whether no earlier attempt can have taken effect.
-        repeats_found_effect: Whether the call repeats an earlier attempt whose effect the lookup has found.
+        repeats_found_effect: Whether the lookup has found the effect of an earlier attempt that may have completed.
         system: The name of the system on which the step acts.
         step_version: The tool's version at the step's first attempt.
         earlier_undo: An undo that this call may repeat, for the alert about a second one.

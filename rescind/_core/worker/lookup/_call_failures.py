@@ -84,6 +84,7 @@ class CallCircumstances:
         has_found_nothing: The lookup ran before the call, and found no effect.
         has_failed_lookup: The lookup before the call raised too, so the provider as a whole was down.
         may_be_repeat: The effect may already exist, so the provider may have refused the call only for being a repeat.
+        follows_write: The error would prove that nothing happened, but the call had already made a write.
         forbids_repeat: The step declares `idempotent=False`.
         baseline: The baseline that this attempt took, if any.
     """
@@ -93,6 +94,7 @@ class CallCircumstances:
     has_found_nothing: bool
     has_failed_lookup: bool
     may_be_repeat: bool
+    follows_write: bool
     forbids_repeat: bool
     baseline: Baseline | None
 
@@ -117,7 +119,8 @@ class CallFailures(FrozenModel):
         answered_attempt: The latest attempt that got a 409 with `idempotent=False`. The retry after it skips the wait
             for a late request. Unlike the ledger's fact `answered`, this does not shorten the settling.
         baseline: What the lookup found before the first call, which then seemed to have had no effect.
-        resent: A write that a failed call's client has sent again. It matters only if the lookup finds an effect.
+        resent: A write that a failed call's client has sent again. It matters unless the step had no effect.
+        has_stopped_early: Whether each attempt that may have acted was refused after its own write, so none completed.
     """
 
     own_error: str | None = None
@@ -135,6 +138,7 @@ class CallFailures(FrozenModel):
     answered_attempt: int | None = None
     baseline: Baseline | None = None
     resent: Doubt | None = None
+    has_stopped_early: bool = False
 
     @classmethod
     def read(cls, tool: AnyTool, stored: JsonValue, *, unknown_attempts: int) -> Self:
@@ -143,7 +147,11 @@ class CallFailures(FrozenModel):
         unreported = unknown_attempts - failures.unknown_attempts
         if unreported <= 0 or not has_judged_errors(tool):
             return failures
-        changes = {"open_calls": failures.open_calls + unreported, "is_denied": False}
+        changes = {
+            "open_calls": failures.open_calls + unreported,
+            "is_denied": False,
+            "has_stopped_early": False,
+        }
         return failures.model_copy(update=changes | {"unknown_attempts": unknown_attempts})
 
     @classmethod
@@ -243,6 +251,10 @@ class CallFailures(FrozenModel):
             "unknown_attempts": earlier.unknown_attempts + (kind is not None),
             "server_errors": earlier.server_errors + (kind is ErrorKind.SERVER_ERROR),
         }
+        if kind is not None:
+            counts["has_stopped_early"] = call.follows_write and (
+                earlier.has_stopped_early or not earlier.unknown_attempts
+            )
         # With `idempotent=False`, the lookup has shown before this call that the earlier ones had no effect.
         if call.is_first or (call.forbids_repeat and call.has_found_nothing):
             earlier = CallFailures()

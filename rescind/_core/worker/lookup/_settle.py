@@ -59,7 +59,7 @@ from rescind._core.protocol._payloads import (
 )
 from rescind._core.protocol._states import RecordState
 from rescind._core.protocol._step_facts import StepOrigin
-from rescind._core.worker.coordination._step_notices import report_undone_decline
+from rescind._core.worker.coordination._step_notices import report_resent_request, report_undone_decline
 from rescind._core.worker.lookup._call_failures import CallFailures
 from rescind._core.worker.lookup._completions import (
     COMPLETION_NOTE,
@@ -272,6 +272,8 @@ async def _fence_and_settle(tool: AnyTool, runtime: WorkerRuntime, params: StepR
     serialized = _serialize_verdict(tool, verdict)
     facts = _build_facts(tool, params, fenced, verdict)
     is_in_doubt = verdict.state is RecordState.IN_DOUBT
+    if is_in_doubt and (resent := CallFailures.model_validate(fenced.facts.call_failures or {}).resent):
+        await report_resent_request(runtime, params, resent)  # an operator would look for only one effect
     settled = await runtime.steps.settle(
         address,
         SettleRequest(

@@ -73,7 +73,7 @@ def _check_alerts(life: Life) -> Iterator[str]:
     # Without idempotency, the lookup has shown that only the last call can have acted.
     if _is_doubtful(life, calls if life.declaration.is_idempotent else calls[-1:]) and not has_alert:
         yield "a step is adopted after an error without an alert"
-    if has_alert and not _is_doubtful(life, calls):
+    if has_alert and not (_is_doubtful(life, calls) or _is_refused_after_a_write(life)):
         yield "an alert about an adopted step is needless"
     is_manual_refund = "work:manual" in life.events and life.declaration.undo == "keyless"
     if is_manual_refund and ending.books == "refunded twice" and len(life.list_events("undo")) > 1:
@@ -90,7 +90,10 @@ def _compare_with_twin(life: Life) -> Iterator[str]:
             yield f"the books were right on 0.9.0: {ending.books}"
         elif _has_guessed_undo(life) or _has_unchecked_record(life) or _has_old_key(life):  # 0.9.0 was lucky
             return
-        elif ending.result not in (twin.result, twin.result.replace("incomplete", "undone")):
+        elif not (
+            _is_refused_after_a_write(life)
+            or ending.result in (twin.result, twin.result.replace("incomplete", "undone"))
+        ):
             yield f"the workflow's result was {twin.result} on 0.9.0: {ending.result}"
         elif (
             life.is_recorded
@@ -141,6 +144,12 @@ def _list_open_calls(life: Life) -> list[str]:
     return [answer for answer in life.list_events("call") if answer not in ("409", *without_effect)]
 
 
+def _is_refused_after_a_write(life: Life) -> bool:
+    """Return whether a call got a 429 after its first write, which 0.9.0 took to mean that it had no effect."""
+    faults = {entry.partition(":")[2] for entry in life.script if entry.startswith("complete#")}
+    return life.shape.errors == "http" and bool(faults & {"429", "429s"})
+
+
 def _is_doubtful(life: Life, calls: list[str]) -> bool:
     """Return whether the step was adopted unchecked, and these calls were not just one lost response."""
     has_error = any(answer not in _LOST_RESPONSES for answer in calls)
@@ -153,7 +162,6 @@ def _is_excused(life: Life) -> bool:
         (_is_forgotten_while_stuck, Exemption.FORGOTTEN_EFFECT),
         (_is_half_undone_by_tool, Exemption.HALF_UNDONE),
         (_is_half_adopted, Exemption.HALF_ADOPTED),
-        (_is_hidden_by_classifier, Exemption.HIDDEN_WRITE),
         (_is_refunded_by_support, Exemption.UNRECORDED_REFUND),
     )
     return any(applies(life) and exemption.excuse(life.name) for applies, exemption in limits)
@@ -189,21 +197,6 @@ def _is_half_adopted(life: Life) -> bool:
     """The call's failure may have been a lost response, and the lookup sees only the first of its writes."""
     is_half = life.ending.books == "half committed" and life.shape.writes == "first"
     return is_half and _is_adopted_unchecked(life) and not _is_doubtful(life, _list_open_calls(life)[-1:])
-
-
-def _has_hidden_write(life: Life) -> bool:
-    """The classifier took an error of the call's second request to mean that the whole attempt had no effect."""
-    faults = {entry.partition(":")[2] for entry in life.script if entry.startswith("complete#")}
-    return life.shape.errors == "http" and bool(faults & {"429", "429s", "decline"})
-
-
-def _is_hidden_by_classifier(life: Life) -> bool:
-    """That attempt's write remains, unless an idempotent retry takes it over or a lookup by key follows its decline."""
-    calls = life.list_events("call")
-    is_taken_over = life.declaration.is_idempotent and not set(calls).issubset(_REFUSALS)
-    is_checked = life.declaration.lookup == "key" and calls[:1] == ["400"] and "find:ok" in life.events
-    is_left = life.ending.books in ("effect remains", "charged twice")
-    return is_left and _has_hidden_write(life) and not (is_taken_over or is_checked)
 
 
 def _is_refunded_by_support(life: Life) -> bool:

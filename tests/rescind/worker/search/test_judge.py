@@ -63,9 +63,9 @@ def test_adopted_step_is_quiet_only_after_one_lost_response(calls: str, must_ale
     assert bool(list_violations(alerted)) is not must_alert
 
 
-def test_classifier_excuses_only_a_step_whose_attempts_all_counted_as_absent() -> None:
+def test_classifier_excuses_no_write_that_preceded_a_refusal() -> None:
     name = f"{_PAYMENT} complete#1:429"
-    assert not list_violations(_build_life("call:429 call:400 step:failed", name, books="effect remains"))
+    assert list_violations(_build_life("call:429 call:400 step:failed", name, books="effect remains"))
     assert list_violations(_build_life("call:429 call:ok step:ok", name, books="effect remains"))
 
 
