@@ -31,7 +31,14 @@ async def delete_resource(resource: str) -> None:
     resources.pop(resource, None)
 
 
-undoable(create_resource, undo=delete_resource, writes=Create(), idempotent=True, refused=[Forbidden])
+undoable(
+    create_resource,
+    undo=delete_resource,
+    writes=Create(),
+    idempotent=True,
+    undoes_remainder=True,
+    refused=[Forbidden],
+)
 
 
 @workflow.defn
