@@ -113,5 +113,5 @@ async def test_advice_for_an_upsert_ends_its_lost_work(
         report.require()
     else:
         advice = {check.law: check.why for check in report.failed}[Law.EXISTING_EFFECT]
-        assert "`effect_id` (in place of detect_conflicts=False)" in advice
+        assert "(in place of writes=Increment() or detect_conflicts=False)" in advice
         assert "lookup" not in advice
