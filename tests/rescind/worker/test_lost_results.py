@@ -63,7 +63,7 @@ async def test_result_lost_by_temporal_is_returned_without_second_call(sagas: Sa
 @pytest.mark.parametrize("worker", LAST, indirect=True)
 @pytest.mark.usefixtures("worker")
 @pytest.mark.parametrize(
-    ("behaviour", "words"), one_quick([("garbage", "invalid result"), ("huge", "too large for Temporal")])
+    ("behaviour", "words"), one_quick([("garbage", "invalid result"), ("huge", "limit of 1.5 MB")])
 )
 async def test_unusable_recorded_result_fails_step_and_is_undone(
     sagas: Sagas, world: World, behaviour: Any, words: str
