@@ -116,7 +116,6 @@ NOT_CHECKED = {
     "It moves neither money nor stock.": {
         "agents": "receipts.py",
         "agent-frameworks": "notes.py",
-        "create": "quirks.py",
         "get-or-create": "tenants.py:SignUp",
         "isolation": "two_orders.py:Order",
         "providers": "quirks.py",
