@@ -18,8 +18,6 @@ from rescind._core.wire._current_log import Method, Seam, get_open_log
 from rescind._core.wire._meanings import cut_middle
 from rescind._core.wire._request_log import RequestLog, SentRequest
 
-_MAX_COPIED_BYTES = 2**20
-
 _unanswered = WeakKeyDictionary[object, SentRequest]()
 """The request of each connection of `http.client`, and of each response of aiohttp, that awaits its status."""
 
@@ -244,8 +242,7 @@ def _wrap_aiohttp_send(send: Method) -> Method:
             with suppress(Exception):
                 headers = {name.lower(): value for name, value in request.headers.items()}
                 is_in_memory = isinstance(request.body, sys.modules["aiohttp"].BytesPayload)
-                is_small = is_in_memory and request.body.size <= _MAX_COPIED_BYTES
-                body = request.body.decode("latin-1").encode("latin-1") if is_small else b""
+                body = await request.body.as_bytes() if is_in_memory else b""
                 _unanswered[response] = log.add_http(request.method, request.url.raw_path_qs, headers, body)
         return response
 

@@ -61,14 +61,12 @@ class Meaning(NamedTuple):
         is_write: Whether it may have an effect.
         operation: The name of the operation, if the protocol sends all of them to one path.
         key_header: The value of its header for an idempotency key, if it has one.
-        has_key: Whether a header, its query or its body names an idempotency key.
-        is_deduplicated: Whether that is a header or one of AWS's tokens. Any other field may only be stored.
+        is_deduplicated: Whether it has such a header or one of AWS's tokens. Any other field may only be stored.
     """
 
     is_write: bool
     operation: str = ""
     key_header: str = ""
-    has_key: bool = False
     is_deduplicated: bool = False
 
 
@@ -86,11 +84,15 @@ def read_meaning(method: str, target: str, headers: Mapping[str, str], body: str
         is_read = _is_login_or_query(path, body)
     key_name = _AWS_KEY_NAME if is_aws else _KEY_NAME
     key_header = next((value for name, value in headers.items() if key_name.search(name)), "")
-    has_key = bool(key_header or key_name.search(f"{query} {body}".lower()))
     is_deduplicated = bool(key_header) or (
         is_aws and _AWS_TOKEN_NAME.search(f"{query} {body}".lower()) is not None
     )
-    return Meaning(not is_read, operation, key_header, has_key, is_deduplicated)
+    return Meaning(not is_read, operation, key_header, is_deduplicated)
+
+
+def has_key_field(query: str, body: str) -> bool:
+    """Return whether a request's query or body names an idempotency key."""
+    return _KEY_NAME.search(f"{query} {body}".lower()) is not None
 
 
 def _is_login_or_query(path: str, body: str) -> bool:

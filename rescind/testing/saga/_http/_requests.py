@@ -7,7 +7,7 @@ from http import HTTPStatus
 from typing import Any, NamedTuple, Self
 from urllib.parse import urlsplit
 
-from rescind._core.wire._meanings import read_meaning
+from rescind._core.wire._meanings import has_key_field, read_meaning
 
 
 class Failure(Enum):
@@ -80,7 +80,7 @@ class Request:
             path=parts.path or "/",
             operation=meaning.operation,
             identity=(parts.query, meaning.key_header or text),
-            has_key=meaning.has_key,
+            has_key=meaning.is_deduplicated or (meaning.is_write and has_key_field(parts.query, text)),
             is_write=meaning.is_write,
         )
 
