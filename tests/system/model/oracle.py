@@ -206,7 +206,8 @@ class _Oracle:
         yield from self._check_rejected_rollback(saga, len(kept))
         shared = [notice for notice in notices if notice.group_key.startswith("undeclared-call/")]
         yield from self._check_shared_notices(saga, shared)
-        notices = [notice for notice in notices if notice not in kept + shared]
+        about_errors = [notice for notice in notices if _is_about_error_value(saga, notice)]
+        notices = [notice for notice in notices if notice not in kept + shared + about_errors]
         text = " ".join(notice.text for notice in notices)
         # If every step is optional, the provider cannot show how a saga with an unknown outcome has ended.
         is_undecided = self._observations[saga.name].outcome == "unknown" and not saga.kept_steps
@@ -435,6 +436,14 @@ class _Oracle:
                     yield Violation(
                         Rule.NOT_ISOLATED, f"{other.call.step} ran before the undo of {effect.call.step}"
                     )
+
+
+def _is_about_error_value(saga: SagaProgram, notice: Alert) -> bool:
+    """Without `failed_if`, a call that has returned an error looks like one whose effect has gone before its undo."""
+    if not any(step.provider == "error values" and "error" in step.faults for step in saga.steps):
+        return False
+    keys = {question.key.partition("#")[0] for question in notice.questions}
+    return notice.severity.value == "low" and keys == {"missing-effect/create with error values"}
 
 
 def is_original_error(scenario: Scenario, error: BaseException) -> bool:

@@ -47,6 +47,9 @@ async def _play(provider: Provider, event: str) -> None:
             provider.receive_alert(_build_notice(saga, len(provider.log), " ".join(names)))
         case ["kept", saga]:
             provider.receive_alert(_build_notice(saga, len(provider.log), "", "kept-commit"))
+        case ["missing", saga]:
+            key = "missing-effect/create with error values#1"
+            provider.receive_alert(_build_notice(saga, len(provider.log), "", key))
         case ["reopen", step]:
             provider.left_to_operator.add(step)
         case ["reset", saga]:
@@ -257,6 +260,16 @@ async def test_oracle_for_work_after_a_commit_names_the_broken_rules(
     saga.after_commit = [Work(name="a-w1", kind="activity"), Work(name="a-w2", kind="read-only activity")]
     scenario = Scenario(name="n", first=program, interruption=interruption, at_call=0)
     assert await _judge(scenario, f"apply a-1, {events}", {"a": outcome}) == rules
+
+
+@pytest.mark.parametrize(
+    ("faults", "events", "rules"),
+    [(["error"], "missing a", set()), ([], "apply a-1, remove a-1, missing a", {Rule.WRONG_ALERT})],
+)
+async def test_notice_of_a_missing_effect_is_accepted_only_after_an_error_value(faults, events, rules):
+    program = _build_program("a", Step(name="a-1", kind="undoable", provider="error values", faults=faults))
+    program.sagas[0].ending = "failure"
+    assert await _judge(Scenario(name="n", first=program), events, {"a": "undone"}) == rules
 
 
 @pytest.mark.parametrize(

@@ -103,7 +103,8 @@ async def report_undo_of_missing_effect(runtime: WorkerRuntime, step: StepRef) -
         world="if somebody had already undone the step, such as by a manual refund, it is now undone twice",
         to_do=(
             f"{_CHECK_SECOND_UNDO}. To prevent this alert, declare undoes_remainder=True if the compensation undoes "
-            "just what remains, or authoritative_lookup=True if it makes one write and the lookup never lags"
+            "just what remains, or authoritative_lookup=True if it makes one write and the lookup never lags. If the "
+            "call returned an error as a value, declare failed_if"
         ),
     )
     await _send_or_resend(runtime, step, text)
