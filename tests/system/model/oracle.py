@@ -2,6 +2,7 @@
 
 import itertools
 import math
+import re
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -442,8 +443,8 @@ def _is_about_error_value(saga: SagaProgram, notice: Alert) -> bool:
     """Without `failed_if`, a call that has returned an error looks like one whose effect has gone before its undo."""
     if not any(step.provider == "error values" and "error" in step.faults for step in saga.steps):
         return False
-    keys = {question.key.partition("#")[0] for question in notice.questions}
-    return notice.severity.value == "low" and keys == {"missing-effect/create with error values"}
+    key = r"missing-effect/(.+/)?create with error values#\d+"
+    return notice.severity.value == "low" and all(re.fullmatch(key, each.key) for each in notice.questions)
 
 
 def is_original_error(scenario: Scenario, error: BaseException) -> bool:

@@ -5,7 +5,7 @@ import json
 import time
 from bisect import insort
 from collections import Counter
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field
 from typing import Annotated, Any, get_args
@@ -461,11 +461,18 @@ def serve_providers(providers: Mapping[str, Provider]) -> AbstractAsyncContextMa
     async def dispatch(message: dict[str, Any]) -> str:
         if "action" in message:
             return await providers[get_scenario_name(message["step"])].handle(ProviderCall(**message))
-        if message["saga"]:
-            providers[get_scenario_name(message["saga"])].receive_alert(Alert(**message))
+        if message["saga"] and not is_about_failover(alert := Alert(**message), providers.values()):
+            providers[get_scenario_name(message["saga"])].receive_alert(alert)
         return "ok"
 
     return serve_messages(dispatch)
+
+
+def is_about_failover(alert: Alert, providers: Iterable[Provider]) -> bool:
+    """A repair's notice of lost writes is about all scenarios, although it is filed under one saga."""
+    if not any(question.key.startswith("lost-writes#") for question in alert.questions):
+        return False
+    return any(entry.endswith(" database failover") for provider in providers for entry in provider.log)
 
 
 @asynccontextmanager

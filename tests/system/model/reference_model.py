@@ -1,6 +1,7 @@
 """Compares a saga's rows in the ledger with the provider's state and with the outcome that its caller learned."""
 
 from collections.abc import Iterator, Sequence
+from typing import Any
 
 from rescind import RecordState, SagaState
 from rescind._core.ledger._report import build_report_from_ledger
@@ -93,7 +94,7 @@ def check_unrepeated_undos(
     """A step that is undone although its compensation never returned has one alert, and no other step has any.
 
     An automatic retry can drop the compensation just before an operator's decision arrives, which then answers that
-    alert.
+    alert. The operator can still reopen the step afterwards.
     """
     bodies = [line.body for line in journal if isinstance(line.body, dict)]
     once_undone = {body["key"] for body in bodies if body.get("effect", {}).get("state") == "undone"}
@@ -101,6 +102,9 @@ def check_unrepeated_undos(
     for row in rows:
         alerts, is_required, is_allowed = len(provider.unrepeated.get(row.key, ())), False, False
         is_answered = bool(alerts) and row.state is RecordState.RESOLVED and row.key in once_undone
+        if alerts == 1 and not row.is_unrepeated and _was_reopened_after_answer(row, bodies):
+            Exemption.ANSWERED_ALERT.excuse(provider.scenario.name)
+            continue
         for name in find_step_names(row.request)[:1]:
             step, has_ended = provider.scenario.steps[name], row.state is RecordState.UNDONE or is_answered
             is_required = has_ended and _must_be_listed(provider, step)
@@ -119,6 +123,11 @@ def check_unrepeated_undos(
             )
         elif is_answered:
             Exemption.ANSWERED_ALERT.excuse(provider.scenario.name)
+
+
+def _was_reopened_after_answer(row: EffectView, bodies: Sequence[dict[str, Any]]) -> bool:
+    states = (body.get("effect", {}).get("state") for body in bodies if body.get("key") == row.key)
+    return "undone resolved stuck" in " ".join(filter(None, states))
 
 
 def _was_removed(provider: Provider, step: Step) -> bool:
@@ -142,6 +151,7 @@ def _may_be_listed(
     That needs a further attempt which was not allowed to repeat the call. A `Tool` repeats it while it has attempts.
     The automatic retry of a stuck step has only one, even if a conflict left the others unused. An exception
     group with a `Conflict` also ends the attempts, and unlike `Refused` does not account for an earlier call's work.
+    A step that found its value already set is compensated if an outage has hidden what an earlier attempt did.
     """
     if not step.has_lookup:
         return False
@@ -157,7 +167,8 @@ def _may_be_listed(
     may_be_lost = has_ended and provider.had_outage and attempts > limit
     was_cut_short = attempts > 1 and provider.last_undo_faults.get(step.name) == "exception group"
     has_no_attempt_left = attempts >= limit or was_stuck_again or was_cut_short
-    return was_removed and (may_be_lost or (is_dropped and has_no_attempt_left))
+    is_gone = was_removed or (provider.had_outage and step.name in provider.no_ops)
+    return is_gone and (may_be_lost or (is_dropped and has_no_attempt_left))
 
 
 def find_unlisted_calls(provider: Provider, saga: SagaProgram, view: SagaView) -> Iterator[str]:

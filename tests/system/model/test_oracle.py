@@ -9,7 +9,14 @@ from rescind.reconciliation import Alert, Question, Severity
 from tests.support.exemptions import Exemption, count_exemptions
 from tests.system.model.driver import Driver
 from tests.system.model.oracle import Observation, Rule, find_violations, is_original_error
-from tests.system.model.provider import LATE_SECONDS, OUTSIDE_WRITER, Effect, Provider, ProviderCall
+from tests.system.model.provider import (
+    LATE_SECONDS,
+    OUTSIDE_WRITER,
+    Effect,
+    Provider,
+    ProviderCall,
+    is_about_failover,
+)
 from tests.system.model.scenarios import (
     Group,
     Interruption,
@@ -270,6 +277,14 @@ async def test_notice_of_a_missing_effect_is_accepted_only_after_an_error_value(
     program = _build_program("a", Step(name="a-1", kind="undoable", provider="error values", faults=faults))
     program.sagas[0].ending = "failure"
     assert await _judge(Scenario(name="n", first=program), events, {"a": "undone"}) == rules
+
+
+@pytest.mark.parametrize("outage", ["database failover", "database crash"])
+def test_notice_of_lost_writes_is_accepted_only_after_a_failover(outage):
+    provider = Provider(Scenario(name="n", first=_build_program("a", Step(name="a-1", kind="tool"))))
+    provider.append_log(outage)
+    notice = _build_notice("b", 1, "", "lost-writes#1")
+    assert is_about_failover(notice, [provider]) == (outage == "database failover")
 
 
 @pytest.mark.parametrize(

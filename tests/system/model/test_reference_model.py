@@ -149,6 +149,36 @@ async def test_operator_may_resolve_a_step_after_its_alert_only_if_it_was_undone
     assert [each.rule for each in check_unrepeated_undos(provider, [resolved], [line])] == rules
 
 
+@pytest.mark.parametrize(
+    ("states", "rules"),
+    [("stuck undone resolved stuck undone", []), ("stuck resolved stuck undone", [Rule.WRONG_ALERT])],
+)
+async def test_operator_may_reopen_a_step_whose_alert_they_have_answered(states, rules):
+    step = Step(name=STEP, kind="checked", undo_faults=["lost response"] * 3)
+    provider = await _play(step, "remove remove remove remove")
+    provider.unrepeated = {"k": {"0"}}
+    undone = replace(row(RecordState.UNDONE), request={"step": STEP}, undo_try=1)
+    journal = [
+        JournalLine(1, datetime.now(UTC), "event", {"key": "k", "effect": {"state": state}})
+        for state in states.split()
+    ]
+    assert [each.rule for each in check_unrepeated_undos(provider, [undone], journal)] == rules
+
+
+@pytest.mark.parametrize(("outages", "rules"), [(["deploy"], []), ([], [Rule.WRONG_ALERT])])
+async def test_step_that_changed_nothing_is_listed_only_after_an_outage(outages, rules):
+    step = Step(name=STEP, kind="set", value="initial", undo_faults=["down until alert"])
+    saga = SagaProgram(name="n1-a-0", groups=[Group(kind="sequence", members=[step])], ending="failure")
+    scenario = Scenario(name="n1", first=Program(shape="one saga", layout="single", sagas=[saga]))
+    provider = Provider(scenario, unrepeated={"k": {"0"}})
+    for outage in outages:
+        provider.append_log(outage)
+    for action in ("read", "remove"):
+        await provider.handle(ProviderCall(action=action, step=STEP, value="initial"))
+    undone = replace(row(RecordState.UNDONE), request={"step": STEP}, undo_try=6, is_unrepeated=True)
+    assert [each.rule for each in check_unrepeated_undos(provider, [undone])] == rules
+
+
 async def _play(step: Step, events: str, key: str = "") -> Provider:
     """Apply the step, and then play its compensation's requests and what happens around them."""
     saga = SagaProgram(name="n1-a-0", groups=[Group(kind="sequence", members=[step])], ending="failure")
