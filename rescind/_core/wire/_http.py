@@ -11,6 +11,7 @@ import sys
 from collections.abc import AsyncIterator, Generator, Iterator
 from contextlib import aclosing, contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 from weakref import WeakKeyDictionary, WeakSet
 
@@ -229,20 +230,20 @@ def list_aiohttp_seams() -> list[Seam]:
     """Return the methods of aiohttp."""
     aiohttp = sys.modules["aiohttp"]
     return [
-        (aiohttp.ClientRequest, "send", _wrap_aiohttp_send),
+        (aiohttp.ClientRequest, "send", partial(_wrap_aiohttp_send, aiohttp.BytesPayload.as_bytes)),
         (aiohttp.ClientResponse, "start", _wrap_aiohttp_start),
         (aiohttp.ClientResponse, "read", _wrap_aiohttp_read),
     ]
 
 
-def _wrap_aiohttp_send(send: Method) -> Method:
+def _wrap_aiohttp_send(read_bytes: Method, send: Method) -> Method:
     async def wrapper(request: Any, *args: Any, **options: Any) -> Any:
         response = await send(request, *args, **options)
         if log := get_open_log():
             with suppress(Exception):
                 headers = {name.lower(): value for name, value in request.headers.items()}
                 is_in_memory = isinstance(request.body, sys.modules["aiohttp"].BytesPayload)
-                body = await request.body.as_bytes() if is_in_memory else b""
+                body = await read_bytes(request.body) if is_in_memory else b""
                 _unanswered[response] = log.add_http(request.method, request.url.raw_path_qs, headers, body)
         return response
 
