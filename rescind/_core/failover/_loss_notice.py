@@ -1,4 +1,8 @@
-"""Tells operators which sagas were active while the ledger lost writes, because a repair lacks some details."""
+"""Tells operators which sagas were active while the ledger lost writes, because a repair lacks some details.
+
+The evidence is a write that a history shows and the ledger lacks. A crash under load can also leave that without a
+loss, for example if it kept an outcome from being recorded. Nothing tells the two apart, so both are reported.
+"""
 
 from datetime import UTC, datetime
 

@@ -469,7 +469,10 @@ def serve_providers(providers: Mapping[str, Provider]) -> AbstractAsyncContextMa
 
 
 def is_about_failover(alert: Alert, providers: Iterable[Provider]) -> bool:
-    """A repair's notice of lost writes is about all scenarios, although it is filed under one saga."""
+    """A repair's notice of lost writes is about all scenarios, although it is filed under one saga.
+
+    The standby is synchronous, but a repair cannot tell a write that the crash has prevented from one that it has lost.
+    """
     if not any(question.key.startswith("lost-writes#") for question in alert.questions):
         return False
     return any(entry.endswith(" database failover") for provider in providers for entry in provider.log)

@@ -127,7 +127,7 @@ def check_unrepeated_undos(
 
 def _was_reopened_after_answer(row: EffectView, bodies: Sequence[dict[str, Any]]) -> bool:
     states = (body.get("effect", {}).get("state") for body in bodies if body.get("key") == row.key)
-    return "undone resolved stuck" in " ".join(filter(None, states))
+    return "undone stuck resolved stuck" in " ".join(filter(None, states))
 
 
 def _was_removed(provider: Provider, step: Step) -> bool:

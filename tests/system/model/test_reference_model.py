@@ -151,7 +151,10 @@ async def test_operator_may_resolve_a_step_after_its_alert_only_if_it_was_undone
 
 @pytest.mark.parametrize(
     ("states", "rules"),
-    [("stuck undone resolved stuck undone", []), ("stuck resolved stuck undone", [Rule.WRONG_ALERT])],
+    [
+        ("stuck undoing undone stuck resolved stuck applied undoing undone", []),
+        ("stuck resolved stuck applied undoing undone", [Rule.WRONG_ALERT]),
+    ],
 )
 async def test_operator_may_reopen_a_step_whose_alert_they_have_answered(states, rules):
     step = Step(name=STEP, kind="checked", undo_faults=["lost response"] * 3)

@@ -159,8 +159,9 @@ class Comparison:
                 continue
             unfinished = self._find_unfinished(key)
             if harm := judge_step(true, found, unfinished) or self._judge_request(true, found, unfinished):
+                cause = "call forgotten" if harm == "decision lost" and found.status == "missing" else harm
                 yield Finding(
-                    f"{harm}: {true.status} -> {found.status}", key, self._find_step_limit(key, harm)
+                    f"{harm}: {true.status} -> {found.status}", key, self._find_step_limit(key, cause)
                 )
             elif true.conflict and not found.conflict and found.status not in (*_CLOSED, *_WITH_OPERATOR):
                 limit = self._find_detection_limit(key) or self._find_isolation_limit(
