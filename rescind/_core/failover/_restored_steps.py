@@ -148,8 +148,8 @@ def _apply_success(step: RestoredStep, activity: HistoryCall, result: StepResult
     """Update `step` from the result of an activity that reported it as applied."""
     step.state = RecordState.APPLIED
     step.result = result.result
-    step.changed = result.changed
     recorded = activity.recorded_row
+    step.changed = result.changed or recorded.may_have_changed
     step.recorded_version = recorded.version or step.recorded_version
     step.fingerprint = recorded.fingerprint or step.fingerprint
     if recorded.result_version and isinstance(step.result, dict):

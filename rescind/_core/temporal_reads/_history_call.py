@@ -69,6 +69,7 @@ class RecordedRow(FrozenModel):
     version: int | None = None
     result_version: int | None = None
     fingerprint: str | None = None
+    may_have_changed: bool = False
 
 
 class ReportSummary(FrozenModel):

@@ -82,6 +82,7 @@ from rescind._core.worker.forward._forward_results import (
     build_step_result,
     describe_applied,
     mark_failed,
+    note_other_attempts,
     note_possible_duplicate,
     record_success,
 )
@@ -248,6 +249,7 @@ class ForwardAttempt:
             case Replay():
                 stored = serialize_result(self.tool, admission.result, stored=True)
                 replayed = build_step_result(self._state, stored, undone_by=admission.undone_by)
+                replayed = await note_other_attempts(self._state, replayed)
                 return await note_possible_duplicate(self._state, replayed)
             case Busy():
                 raise _failures.attempt_in_flight_error(admission.wait)

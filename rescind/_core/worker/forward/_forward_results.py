@@ -13,7 +13,8 @@ from pydantic import JsonValue
 from temporalio import activity
 
 from rescind._core.adapters._lookup import parse_baseline
-from rescind._core.contract._models import Call, Result
+from rescind._core.adapters._step_kind import get_step_kind
+from rescind._core.contract._models import Call, Repeat, Result
 from rescind._core.contract._sentences import POSSIBLE_DUPLICATE_MESSAGE
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._errors import LedgerError, LedgerUnavailable
@@ -34,7 +35,7 @@ from rescind._core.worker.lookup._late_requests import describe_return
 from rescind._core.worker.lookup._lookup import reject_undone_effect
 from rescind._core.worker.lookup._reused_names import is_checked_after_purge
 from rescind._core.worker.runtime import _failures
-from rescind._core.worker.runtime._attempt import AttemptContext
+from rescind._core.worker.runtime._attempt import AttemptContext, get_activity_state
 from rescind._core.worker.runtime._tool_values import SerializedResult, serialize_result, tag_result_version
 from rescind.evidence._classification import AttemptOutcome
 
@@ -133,22 +134,30 @@ async def record_success(state: ForwardState, applied: AppliedCall) -> StepResul
     step_result = build_step_result(
         state, serialized, changed=applied.changed, recovered=applied.recovered, undone_by=finished.undone_by
     )
-    if not step_result.changed and await _has_recorded_change(state):
-        step_result = step_result.model_copy(update={"changed": True})
+    step_result = await note_other_attempts(state, step_result)
     return await note_possible_duplicate(state, step_result) if finished.unproven else step_result
 
 
-async def _has_recorded_change(state: ForwardState) -> bool:
-    """Return whether an overlapping attempt has reported a change, which a repair from the history must also see.
+async def note_other_attempts(state: ForwardState, result: StepResult) -> StepResult:
+    """Add to a no-op what the ledger knows of the step's other attempts, which a repair from the history must also see.
 
-    This reads the stored result. The ledger's own flag is also set if another attempt only may have made a change.
+    If an overlapping attempt has reported a change, the step is no longer a no-op. If a lost one only may have made the
+    change, the workflow still sees a no-op, but a `Tool`'s compensation is called and checks for itself. That of an
+    `undoable` activity relies on a baseline, which a repair lacks, so it could remove a record that existed before.
     """
-    if state.attempt_number == 1:
-        return False
+    if result.changed or state.attempt_number == 1:
+        return result
     recorded = await retry_ledger_call(state.runtime.ledger.fetch_step, state.address)
-    if recorded is None or not isinstance(recorded.result, dict):
-        return False
-    return recorded.result.get("changed") is True
+    if recorded is None:
+        return result
+    if isinstance(recorded.result, dict) and recorded.result.get("changed") is True:
+        return result.model_copy(update={"changed": True})
+    is_unchecked = (
+        bool(recorded.unproven) and state.tool.repeats is Repeat.DEDUPLICATED
+    )  # so no lookup has run
+    if is_unchecked and not get_step_kind(state.tool).keeps_temporal_semantics:
+        get_activity_state().memory.recorded["may_have_changed"] = True
+    return result
 
 
 async def note_possible_duplicate(state: ForwardState, result: StepResult) -> StepResult:
