@@ -23,10 +23,12 @@ from temporalio.workflow import ActivityHandle
 
 from rescind._core._timings import TIMINGS
 from rescind._core.contract._errors import (
+    TAKEN_OVER_FAILURE_TYPE,
     AlreadyCommitted,
     SagaRefused,
     StepFailed,
     get_cause_message,
+    get_failure_type,
     raise_if_taken_over,
 )
 from rescind._core.protocol import _locks
@@ -186,7 +188,7 @@ def may_follow_failed_attempt(context: SagaContext) -> bool:
     return can_retry and not info.cron_schedule and bool(parse_saga_id(context.saga).execution)
 
 
-def _start_once_check(context: SagaContext, *, once: bool | None) -> ActivityHandle[_locks.OnceResult]:
+async def _run_once_check(context: SagaContext, *, once: bool | None) -> _locks.OnceResult:
     params = _locks.OnceInput(
         saga=context.saga,
         epoch=context.epoch,
@@ -196,7 +198,12 @@ def _start_once_check(context: SagaContext, *, once: bool | None) -> ActivityHan
     spec = _locks.CHECK_ONCE_ACTIVITY
     timeout = spec.start_to_close + timedelta(seconds=TIMINGS.history_read_seconds if once is None else 0)
     summary = "check for a completed saga"
-    return start_internal_activity(spec, params, "done-before", summary, start_to_close=timeout)
+    try:
+        return await start_internal_activity(spec, params, "done-before", summary, start_to_close=timeout)
+    except ActivityError as error:
+        if get_failure_type(error) == TAKEN_OVER_FAILURE_TYPE and Patch.RAISE_TAKEOVER_ON_ENTRY.is_active():
+            raise_if_taken_over(error)
+        raise
 
 
 async def require_no_earlier_commit(context: SagaContext, *, once: Literal[False] | None) -> None:
@@ -205,7 +212,7 @@ async def require_no_earlier_commit(context: SagaContext, *, once: Literal[False
     `once=False` runs the activity too, which then finds nothing. So a replay does not depend on that option, whether it
     is added later or is the value of a `workflow.patched`.
     """
-    earlier = await _start_once_check(context, once=once)
+    earlier = await _run_once_check(context, once=once)
     if not earlier.is_of_retry:
         earlier = _select_own_attempts(context, earlier, once=once)
     if earlier.is_undecided:  # a later attempt may be allowed to run the saga, so this is no refusal
@@ -242,7 +249,7 @@ def _select_own_attempts(
 
 async def require_first_execution(context: SagaContext) -> None:
     """Wait for earlier sagas with this workflow ID and key, and raise `SagaRefused` if effects remain."""
-    earlier = await _start_once_check(context, once=True)
+    earlier = await _run_once_check(context, once=True)
     if earlier.sagas:
         refusal = AlreadyCommitted if earlier.is_whole else SagaRefused
         raise refusal(

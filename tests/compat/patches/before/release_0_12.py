@@ -2,6 +2,7 @@
 
 from tests.compat.patches import scenario_long_task, scenario_waiting_step
 from tests.compat.patches import scenario_omitted_arguments as arguments
+from tests.compat.patches import scenario_once_takeover as once
 from tests.compat.patches.before.stage import Scenario
 
 SCENARIOS = {
@@ -10,6 +11,12 @@ SCENARIOS = {
         scenario_long_task.PrintSlowly, plugin={"quick_steps": True}
     ),
     "rescind-undoes-failed-steps": Scenario(scenario_waiting_step.WithdrawZone),
+    "rescind-raises-takeover-on-entry": Scenario(once.GrantOnce, drive=once.undo_and_reset),
 }
 TOOLS = []
-ACTIVITIES = [*arguments.ACTIVITIES, *scenario_long_task.ACTIVITIES, *scenario_waiting_step.ACTIVITIES]
+ACTIVITIES = [
+    *arguments.ACTIVITIES,
+    *scenario_long_task.ACTIVITIES,
+    *scenario_waiting_step.ACTIVITIES,
+    *once.ACTIVITIES,
+]

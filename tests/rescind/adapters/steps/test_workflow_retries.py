@@ -11,8 +11,10 @@ from rescind import Saga, SagaRefused, undoable
 from rescind._core.ledger._client import Ledger
 from rescind._core.protocol._locks import OnceInput
 from rescind._core.worker.coordination import _lock_activities, _workflow_retries
+from rescind.recovery import UndoSagaInput, start_undo
 from tests.rescind.adapters.steps.app import BODIES, RunBody, call, get_outcome, retries
-from tests.rescind.sagas import eventually
+from tests.rescind.adapters.steps.books import get_saga
+from tests.rescind.sagas import Sagas, eventually
 
 CRON = {"cron_schedule": "@every 1s", "retry_policy": retries(3)}
 
@@ -191,3 +193,20 @@ async def test_cron_firing_is_refused_if_a_deleted_history_hides_whose_commit_it
 
     monkeypatch.setattr(_workflow_retries, "_fetch_start", fetch_only_retries)
     assert await run_two_firings(app, books, "try fail | try mail") == ["bill", "mail"] * 2
+
+
+async def test_reset_to_before_an_undone_saga_with_once_raises_the_takeover(app, books):
+    async def run():
+        async with Saga(once=True) as saga:
+            await call("bill")
+            await saga.commit()
+
+    handle = await app.start(run)
+    await handle.result()
+    params = UndoSagaInput(
+        saga=get_saga(handle), who="anna", why="fraud", committed=True, task_queue=app.queue
+    )
+    await (await start_undo(app.client, params, join=True)).result()
+    async with Ledger(app.dsn) as ledger:
+        reset = await Sagas(app.client, ledger, app.queue).reset(handle, before_activity=1)
+    assert (await get_outcome(reset), books) == ("SagaTakenOver", ["bill", "credit"])
