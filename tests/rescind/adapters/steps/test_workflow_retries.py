@@ -38,12 +38,16 @@ class Billing:
         self.books.append("mail")
 
 
-@pytest.fixture
-async def books(app):
-    billing = Billing()
+def declare_billing():
     undoable(
         Billing.bill, undo=Billing.credit, idempotent=False, detect_conflicts=False, undoes_remainder=True
     )
+    return Billing()
+
+
+@pytest.fixture
+async def books(app):
+    billing = declare_billing()
     async with app.serve(billing.bill, billing.credit, billing.mail):
         yield billing.books
 
@@ -195,18 +199,20 @@ async def test_cron_firing_is_refused_if_a_deleted_history_hides_whose_commit_it
     assert await run_two_firings(app, books, "try fail | try mail") == ["bill", "mail"] * 2
 
 
-async def test_reset_to_before_an_undone_saga_with_once_raises_the_takeover(app, books):
+async def test_reset_to_before_an_undone_saga_with_once_raises_the_takeover(app):
     async def run():
         async with Saga(once=True) as saga:
             await call("bill")
             await saga.commit()
 
-    handle = await app.start(run)
-    await handle.result()
-    params = UndoSagaInput(
-        saga=get_saga(handle), who="anna", why="fraud", committed=True, task_queue=app.queue
-    )
-    await (await start_undo(app.client, params, join=True)).result()
-    async with Ledger(app.dsn) as ledger:
+    billing = declare_billing()
+    async with app.serve(billing.bill, billing.credit, operations=True), Ledger(app.dsn) as ledger:
+        handle = await app.start(run)
+        await handle.result()
+        params = UndoSagaInput(
+            saga=get_saga(handle), who="anna", why="fraud", committed=True, task_queue=app.queue
+        )
+        await (await start_undo(app.client, params, join=True)).result()
         reset = await Sagas(app.client, ledger, app.queue).reset(handle, before_activity=1)
-    assert (await get_outcome(reset), books) == ("SagaTakenOver", ["bill", "credit"])
+        assert await get_outcome(reset) == "SagaTakenOver"
+    assert billing.books == ["bill", "credit"]
