@@ -185,9 +185,11 @@ class AlertDispatcher:
         deliveries = [asyncio.create_task(self._send_to_channel(name, status, alert)) for name in channels]
         watcher = asyncio.create_task(_cancel_after_news(deliveries, has_news))
         try:
-            retryable = await asyncio.gather(*deliveries)
+            await asyncio.gather(*deliveries, return_exceptions=True)
         finally:
             watcher.cancel()
+        # A delivery ends as cancelled if its activity completes in the workflow task in which the watcher gives it up.
+        retryable = [not task.cancelled() and task.result() for task in deliveries]
         self._all_clears += 1
         late = [LATE + name for name, can_retry in zip(channels, retryable, strict=True) if can_retry]
         if late and not has_news() and Patch.RETRY_ALL_CLEAR.is_active():

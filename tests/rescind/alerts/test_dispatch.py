@@ -328,6 +328,16 @@ async def test_failing_all_clear_is_given_up_only_after_news_and_a_grace(run: Ru
     assert all_clear.result() is None
 
 
+async def test_all_clear_that_arrives_together_with_the_end_of_its_grace_fails_nothing(run: Run) -> None:
+    """The SDK has no activity left to cancel then, so the delivery gets the bare cancellation."""
+    await run.alert()
+    run.dispatcher._send, run.has_news = lambda *_: asyncio.Future(), True
+    all_clear = await run.start_all_clear()
+    run.timers[TIMINGS.all_clear_grace_seconds].set_result(None)
+    await run_until_blocked()
+    assert (all_clear.cancelled(), all_clear.done(), run.children) == (False, True, [])
+
+
 async def test_news_starts_no_timer_after_the_delivery_or_in_an_old_history(run: Run) -> None:
     await run.alert()
     run.has_news = True
