@@ -173,6 +173,7 @@ async def test_killed_between_create_and_tag(
         await proxy.held()
         worker.send_signal(signal.SIGKILL)
         await worker.wait()
+        await proxy.wait_until_idle()  # otherwise the gate can open before the proxy has seen the worker go
     monkeypatch.setenv("RESCIND_S3_ENDPOINT", without_tags)
     assert snapshot(there, bucket_name)["tags"] == []
     assert find_bucket(asked(bucket_name)) == Absent()  # with nothing remembered this call never came to it
