@@ -225,6 +225,7 @@ def reserve_chairs(count: int, project: Path, stack_environment: dict[str, str])
 @pytest.mark.release
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(("framework", "turns"), list(zip(FRAMEWORKS, (51, 11, 26), strict=True)))
+@pytest.mark.one_case
 async def test_long_task_commits_and_gives_the_model_minutes_and_a_deadline(
     framework: str, turns: int, project: Path, stack_environment: dict[str, str]
 ) -> None:
@@ -244,6 +245,7 @@ async def test_long_task_commits_and_gives_the_model_minutes_and_a_deadline(
 @pytest.mark.release
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("provider", ["anthropic", "gemini", "bedrock"])
+@pytest.mark.one_case
 def test_pydantic_ai_commits_with_another_provider(provider: str, project: Path, stack_environment) -> None:
     write_framework_project(project, "assistant.py")
     replace_text(project / "model.py", "openai:gpt-5.2", MODELS[provider])
@@ -265,6 +267,7 @@ def test_openai_agents_commits_with_chat_completions(project: Path, stack_enviro
 @pytest.mark.release
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("provider", ["anthropic", "gemini"])
+@pytest.mark.one_case
 def test_langgraph_asks_another_provider_for_its_outcome(
     provider: str, project: Path, stack_environment
 ) -> None:

@@ -77,6 +77,7 @@ async def still_there(settings: dict[str, str]) -> World:
 
 
 @pytest.mark.parametrize("kill", [kill_group, kill_everything])
+@pytest.mark.one_case
 async def test_killed_with_sigkill(tmp_path: Path, kill: Killing) -> None:
     """No server outlives it; a new start has the same ports, history, rows, refs, objects and messages."""
     directory = tmp_path / "data"

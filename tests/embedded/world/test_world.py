@@ -208,6 +208,7 @@ LEFTOVERS: dict[str, tuple[Change, Change, str]] = {
 
 
 @pytest.mark.parametrize("kind", LEFTOVERS)
+@pytest.mark.one_case
 def test_leftover_appears_in_difference_until_removed(settings: Settings, kind: str) -> None:
     """It is named; once it is removed by hand the worlds are equal again."""
     plant, remove, expected = LEFTOVERS[kind]

@@ -132,6 +132,7 @@ def test_no_order_of_calls_breaks_a_guarantee(
 
 @pytest.mark.release
 @pytest.mark.parametrize("model", [KEYED, NUMBERED], ids=["explicit", "generated"])
+@pytest.mark.one_case
 def test_no_order_beside_a_sibling_breaks_a_guarantee(
     orders_connection: psycopg.Connection, model: Model
 ) -> None:

@@ -161,6 +161,7 @@ async def confirm_as_advised(environment: dict[str, str], message: str) -> None:
     assert confirmed.code == 0, confirmed
 
 
+@pytest.mark.one_case
 async def test_write_with_lost_response_is_recovered_or_in_doubt(
     proxied: ProxiedServer, write: Write, proxy_environment
 ) -> None:

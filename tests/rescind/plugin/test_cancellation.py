@@ -40,6 +40,7 @@ def test_program_exits_if_it_returns_during_the_shutdown(interrupt):
 @pytest.mark.parametrize("is_reachable", [True, False], ids=["reachable", "unreachable"])
 @pytest.mark.parametrize("ending", ["cancel", "return"])
 @pytest.mark.parametrize("style", ["block", "run"])
+@pytest.mark.one_case
 def test_program_exits_at_every_stage(interrupt, style, ending, is_reachable):
     interrupt(style, ending, "idle", "all", is_reachable=is_reachable)
 

@@ -108,6 +108,7 @@ def test_ddl_is_one_statement(site: Site) -> None:
 
 @pytest.mark.release
 @every_client
+@pytest.mark.one_case
 async def test_failed_function_has_no_effect_and_is_not_retried(site: Site, kind: str) -> None:
     async def use_after_closing(db) -> None:
         await call_method("close")(db)
@@ -171,6 +172,7 @@ async def test_session_cannot_commit_after_swallowing_the_error(site: Site, kind
     [["commit"], ["commit", "select 1 / 0"], ["rollback", "update accounts set cents = 1", "commit"]],
     ids=["commit", "commit and fail", "second transaction"],
 )
+@pytest.mark.one_case
 async def test_transaction_ended_with_sql_is_escalated(site: Site, kind: str, role: str, statements) -> None:
     await site.use(kind)
     BANK.hooks[role] = [run_sql(*statements)]

@@ -110,6 +110,7 @@ def check(check_rescind_saga: Any) -> Any:
 @pytest.mark.parametrize(
     ("names", "leftovers"), [(TRANSFER, ["send_receipt"]), (ORDER, [])], ids=["transfer", "order"]
 )
+@pytest.mark.one_case
 async def test_saga_that_goes_forward_passes(check: Any, names: list[str], leftovers: list[str]) -> None:
     report = (await check(names, leftovers=leftovers)).require()
     found = {(point.step, point.fault): point.found for point in report.points if not point.after}

@@ -104,6 +104,7 @@ async def test_tool_with_true_declaration_passes(
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
+@pytest.mark.one_case
 async def test_tool_check_names_false_statement(
     club: Club, options: dict[str, Any], law: Law, statement: str, test_ledger: str, monkeypatch
 ) -> None:
@@ -148,6 +149,7 @@ NO_KEYS = {"idempotent": False}
     ],
     ids=["shared effect", "unsure", "not by key", "lag", "slow undo"],
 )
+@pytest.mark.one_case
 async def test_advice_of_the_tool_check_ends_the_problem(
     club: Club, options, law: Law, statement: str, lookup: str, advised, test_ledger: str, monkeypatch
 ) -> None:
@@ -338,6 +340,7 @@ SAGAS: dict[str, tuple[Club, dict[str, Any], tuple[Fault, RunVerdict, str] | Non
 
 
 @pytest.mark.parametrize("name", SAGAS)
+@pytest.mark.one_case
 async def test_saga_check_names_false_statement_and_accepts_true_one(check_rescind_saga, name: str) -> None:
     club, options, wrong = SAGAS[name]
     club.declare(**options)

@@ -69,6 +69,7 @@ async def test_run_that_advances_may_take_longer_than_the_patience(check_saga):
 
 
 @pytest.mark.parametrize("mode", ["waits", "retries", "polls"])
+@pytest.mark.one_case
 async def test_hang_ends_without_a_verdict_and_does_not_pass(check_saga, mode):
     check = await check_bakery(check_saga, mode, Fault.FAILS)
     assert [point.found for point in check.wrong] == [RunVerdict.RUNNING]

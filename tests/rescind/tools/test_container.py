@@ -220,6 +220,7 @@ async def test_undo_after_manual_container_removal_restores_prior_state(client: 
 
 @pytest.mark.parametrize("point", ["created", "started", "healthy", "previous stopped"])
 @pytest.mark.parametrize("activity", [deploy_container, find_container])
+@pytest.mark.one_case
 async def test_interrupted_deployment_can_be_found_completed_and_undone(
     client: docker.DockerClient, point: str, activity: object
 ) -> None:

@@ -84,6 +84,7 @@ def shop(database):
         ("DROP SEQUENCE tag_id_seq CASCADE", "CREATE SEQUENCE tag_id_seq", "sequence public.tag_id_seq"),
     ],
 )
+@pytest.mark.one_case
 async def test_data_loss_needs_approval_and_undo_reports_residue(shop, up, down, lost):
     """Nothing is committed until the named loss is approved, and the undo then reports it."""
     before = snapshot(shop)
