@@ -271,7 +271,12 @@ EDITS = {
         Edit("remove_idempotent", [], both("idempotent=False"), "retrying recovered"),
         Edit("add_remainder", [], charge("undoes_remainder=True"), "sleeping stuck committed"),
         Edit("trust_lookup", [], AUTHORITATIVE, "sleeping stuck"),
-        Edit("add_by_key", both("lookup_by_key=False"), both("lookup_by_key=True"), "sleeping recovered"),
+        Edit(
+            "add_by_key",
+            both("lookup_by_key=False, creates=True"),
+            both("lookup_by_key=True"),
+            "sleeping recovered",
+        ),
         Edit("add_delay", [], both("max_provider_delay=timedelta(seconds=1)"), "recovered refunded_loop"),
         Edit(
             "add_verify", [], charge("verify_within=timedelta(minutes=2)"), "refunded_loop refunded_loop:tool"
