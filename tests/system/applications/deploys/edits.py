@@ -273,7 +273,7 @@ EDITS = {
         Edit("trust_lookup", [], AUTHORITATIVE, "sleeping stuck"),
         Edit(
             "add_by_key",
-            both("lookup_by_key=False, creates=True"),
+            both("lookup_by_key=False, **new_keywords(creates=True)"),
             both("lookup_by_key=True"),
             "sleeping recovered",
         ),
