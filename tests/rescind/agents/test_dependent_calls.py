@@ -284,31 +284,3 @@ async def test_kept_tools_join_each_turn_with_their_limits(script: Script, world
 
     await script.run(program)
     assert (list(world.things), list(world.makes)) == (["c", "mail"], ["a", "b", "tried", "c", "mail"])
-
-
-@pytest.mark.parametrize(
-    ("names", "made"),
-    [
-        pytest.param(["[SHOP_TOKEN]/b"], [], id="a mask is refused"),
-        pytest.param(["[SHOP_TOKEN]/b"] * 2, ["[SHOP_TOKEN]/b"], id="unless the model insists"),
-        pytest.param(
-            ["[URGENT] b", "[OTHER_TOKEN]"], ["[URGENT] b", "[OTHER_TOKEN]"], id="other brackets are text"
-        ),
-    ],
-)
-async def test_model_cannot_write_a_mask_that_it_was_shown(
-    script: Script, world: World, monkeypatch, names, made
-) -> None:
-    async def program() -> str:
-        async with Saga() as saga:
-            model = AgentCalls(saga, TOOLS)
-            [shown] = await model.call_all([script.make("[URGENT] s3cret-value")])
-            for name in names:
-                await model.call_all([script.make(name)])
-            await commit_success(saga)
-        return shown
-
-    monkeypatch.setenv("SHOP_TOKEN", "s3cret-value")
-    monkeypatch.setenv("OTHER_TOKEN", "never-shown-1")
-    assert "[URGENT] [SHOP_TOKEN]" in await script.run(program)
-    assert list(world.things)[1:] == made

@@ -217,3 +217,32 @@ def test_only_a_function_that_awaits_something_can_make_steps() -> None:
         await note()
 
     assert [*map(can_make_steps, (wire, note, book))] == [False, False, True]
+
+
+@pytest.mark.parametrize(
+    ("names", "made"),
+    [
+        pytest.param(["[SHOP_TOKEN]/b"], [], id="a mask is refused"),
+        pytest.param(["[SHOP_TOKEN]/b"] * 2, ["[SHOP_TOKEN]/b"], id="unless the model insists"),
+        pytest.param(
+            ["[URGENT] b", "[OTHER_TOKEN]"], ["[URGENT] b", "[OTHER_TOKEN]"], id="other brackets are text"
+        ),
+    ],
+)
+async def test_model_cannot_write_a_mask_that_it_was_shown(
+    run, world: World, monkeypatch, names, made
+) -> None:
+    async def program() -> str:
+        async with Saga() as saga:
+            model = AgentCalls(saga, TOOLS)
+            [shown] = await model.call_all([make(world, "[URGENT] s3cret-value")])
+            for name in names:
+                await model.call_all([make(world, name)])
+            SUCCESS.require_success()
+            await saga.commit()
+        return shown
+
+    monkeypatch.setenv("SHOP_TOKEN", "s3cret-value")
+    monkeypatch.setenv("OTHER_TOKEN", "never-shown-1")
+    assert "[URGENT] [SHOP_TOKEN]" in await run(program)
+    assert list(world.things)[1:] == made
