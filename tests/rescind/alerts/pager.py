@@ -27,6 +27,10 @@ class Pager:
         if self.gate:
             await self.gate.wait()
 
+    def list_about(self, order: Handle) -> list[Alert]:
+        """In a shared namespace, a pager also gets what other tests' sagas have left to send."""
+        return [alert for alert in self.alerts if order.id in alert.text]
+
     def was_alerted(self, order: Handle) -> bool:
         """The notice of a repair does not count, because it names every saga that was active."""
         return any(

@@ -73,7 +73,7 @@ async def test_idempotent_step_is_called_again_after_an_outage_of_its_provider(a
             in_saga(lambda: call(Books.charge, "17", retry_policy=retries(0, backoff_coefficient=1)))
         )
         assert await get_outcome(handle) in books.charges
-    assert (books.faults, len(books.charges), books.pager.alerts) == ([], 1, [])
+    assert (books.faults, len(books.charges), books.pager.list_about(handle)) == ([], 1, [])
 
 
 @pytest.mark.parametrize(
@@ -139,4 +139,4 @@ async def test_termination_names_the_calls_of_a_child_without_the_plugin(app):
         await handle.terminate()
         await undo_as_sweeper(app, handle)
         await eventually(lambda: books.pager.was_alerted(handle))
-    assert (books.charges, "pay_out" in books.pager.alerts[-1].text) == ({}, True)
+    assert (books.charges, "pay_out" in books.pager.list_about(handle)[-1].text) == ({}, True)

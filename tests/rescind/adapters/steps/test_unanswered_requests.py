@@ -128,8 +128,9 @@ async def test_late_request_still_reaches_the_caller_and_an_operator(app):
     shop = Shop()
     shop.after_release = lambda: shop.charges.update({shop.key: shop.key})
     async with shop.serve(app):
-        assert await app.run(order(attempts=2)) == "UndoIncomplete"
-        await eventually(lambda: shop.pager.alerts)
+        handle = await app.start(order(attempts=2))
+        assert await get_outcome(handle) == "UndoIncomplete"
+        await eventually(lambda: shop.pager.was_alerted(handle))
 
 
 @pytest.mark.parametrize("seconds_left", [0, 3], ids=["after the wait", "during the wait"])
@@ -145,8 +146,9 @@ async def test_one_failed_lookup_does_not_hide_a_late_request(app, monkeypatch, 
 
     shop.after_release = land
     async with shop.serve(app):
-        assert await app.run(order(attempts=2, initial_interval=timedelta(seconds=2))) == "UndoIncomplete"
-        await eventually(lambda: shop.pager.alerts)
+        handle = await app.start(order(attempts=2, initial_interval=timedelta(seconds=2)))
+        assert await get_outcome(handle) == "UndoIncomplete"
+        await eventually(lambda: shop.pager.was_alerted(handle))
 
 
 async def test_lookup_that_needs_the_earlier_step_leaves_the_undo_unverified_without_a_page(app):
@@ -161,4 +163,4 @@ async def test_lookup_that_needs_the_earlier_step_leaves_the_undo_unverified_wit
         handle = await app.start(order(attempts=2))
         assert await get_outcome(handle) == "OutOfStock"
         assert (await get_saga_report(handle)).steps[1].restoration.grade == "unverified"
-    assert not shop.pager.alerts
+    assert not shop.pager.list_about(handle)

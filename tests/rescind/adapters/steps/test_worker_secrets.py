@@ -49,7 +49,7 @@ async def test_secrets_reach_no_alert_log_or_stored_error(
         async with app.serve(charge, refund, check_stock, alerts=[pager], operations=True):
             handle = await app.start(in_saga(order))
             await get_outcome(handle)
-            await eventually(lambda: any(alert.effects for alert in pager.alerts))
+            await eventually(lambda: any(alert.effects for alert in pager.list_about(handle)))
     view = await Sagas(app.client, ledger, app.queue).view(handle)
 
     assert refunded == [f"17 with {KEY}"]
