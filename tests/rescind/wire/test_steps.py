@@ -46,6 +46,10 @@ class Shop:
 
     def __init__(self, app: App, api: Api) -> None:
         self.app, self.api, self.pager = app, api, Pager()
+        self.orders = []
+
+    def list_alerts(self) -> list[Any]:
+        return [alert for order in self.orders for alert in self.pager.list_about(order)]
 
     def post(self, path: str, body: str = "") -> None:
         WEB.post(self.api.url + path, content=body).raise_for_status()
@@ -68,8 +72,9 @@ class Shop:
         """Return the workflow's failure type and its report, once this many alerts have arrived in all."""
         async with self.app.serve(self.step, operations=True, alerts=[self.pager], cache=100, **plugin):
             handle = await self.app.start(in_saga(lambda: call(self.step), fail=fail))
+            self.orders.append(handle)
             outcome = await get_outcome(handle)
-            await eventually(lambda: len(self.pager.alerts) >= alerts)
+            await eventually(lambda: len(self.list_alerts()) >= alerts)
             return outcome, await get_saga_report(handle)
 
 
@@ -83,7 +88,7 @@ async def test_message_that_boto3_resends_is_reported_as_a_possible_duplicate(sh
     shop.api.script["/"], sqs = [LOST], shop.connect_to_sqs()
     shop.declare(lambda: sqs.send_message(QueueUrl="payouts", MessageBody="ada")["MessageId"], lambda: None)
     _, report = await shop.run(fail=fail, alerts=1)
-    [alert] = shop.pager.alerts
+    [alert] = shop.list_alerts()
     assert (len(shop.api.writes["/"]), alert.severity) == (2, "high")
     assert f"POST {shop.api.host} at test_steps.py:" in alert.text
     assert report.beside[0] in alert.text
@@ -98,7 +103,7 @@ async def test_increment_that_redis_resends_in_an_undo_alerts_and_is_not_clean(s
 
         shop.declare(lambda: client.incrby("ada", -30), credit, writes=Increment())
         _, report = await shop.run(fail=True, alerts=1)
-    assert (counters.totals["ada"], shop.pager.alerts[0].severity) == (30, "high")
+    assert (counters.totals["ada"], shop.list_alerts()[0].severity) == (30, "high")
     assert "INCRBY" in report.steps[0].restoration.detail
 
 
@@ -166,7 +171,7 @@ async def test_step_in_doubt_also_reports_that_its_client_has_resent_the_write(s
     shop.declare(send)
     outcome, _ = await shop.run(alerts=2)
     assert outcome == "UndoIncomplete"
-    assert any(alert.group_key.startswith("resent-request") for alert in shop.pager.alerts)
+    assert any(alert.group_key.startswith("resent-request") for alert in shop.list_alerts())
 
 
 async def test_decline_after_another_write_is_listed_until_the_printed_remedy_is_pasted(shop: Shop):
@@ -180,7 +185,7 @@ async def test_decline_after_another_write_is_listed_until_the_printed_remedy_is
     shop.api.script["/charges"] = [422, 422]
     shop.declare(charge, rejected=[Declined])
     outcome, report = await shop.run(alerts=1)
-    [alert] = shop.pager.alerts
+    [alert] = shop.list_alerts()
     assert (outcome, alert.severity, report.is_fully_undone, len(report.beside)) == (
         "ActivityError",
         "low",
