@@ -11,9 +11,7 @@ from rescind import Saga, SagaRefused, undoable
 from rescind._core.ledger._client import Ledger
 from rescind._core.protocol._locks import OnceInput
 from rescind._core.worker.coordination import _lock_activities, _workflow_retries
-from rescind.recovery import UndoSagaInput, start_undo
 from tests.rescind.adapters.steps.app import BODIES, RunBody, call, get_outcome, retries
-from tests.rescind.adapters.steps.books import get_saga
 from tests.rescind.sagas import Sagas, eventually
 
 CRON = {"cron_schedule": "@every 1s", "retry_policy": retries(3)}
@@ -209,10 +207,7 @@ async def test_reset_to_before_an_undone_saga_with_once_raises_the_takeover(app)
     async with app.serve(billing.bill, billing.credit, operations=True), Ledger(app.dsn) as ledger:
         handle = await app.start(run)
         await handle.result()
-        params = UndoSagaInput(
-            saga=get_saga(handle), who="anna", why="fraud", committed=True, task_queue=app.queue
-        )
-        await (await start_undo(app.client, params, join=True)).result()
+        assert [step.state.value for step in (await app.undo(handle)).steps] == ["undone"]
         reset = await Sagas(app.client, ledger, app.queue).reset(handle, before_activity=1)
         assert await get_outcome(reset) == "SagaTakenOver"
     assert billing.books == ["bill", "credit"]
