@@ -86,15 +86,13 @@ def summarize_critical_steps(
 
     Either the step or its compensation is declared as critical. An undo that has begun needs nobody again.
     """
+    outstanding = (effect for effect in effects if effect.state in OUTSTANDING_STATES and not effect.no_op)
     # The layout of these lines is hashed into the approval digest.
     summaries = [
         f"{effect.key.rpartition('/')[2]}: "
         f"{format_hashed_summary(effect.tool, mask_stored_request(effect.request, effect.origin))}"
-        for effect in effects
-        if effect.state in OUTSTANDING_STATES
-        and not effect.no_op
-        and effect.key not in saga.part
-        and _is_undoable_and_critical(catalogue, effect)
+        for effect in outstanding
+        if effect.key not in saga.part and _is_undoable_and_critical(catalogue, effect)
     ]
     summaries.reverse()
     listed = summaries[:_MAX_LISTED_CRITICAL_STEPS]

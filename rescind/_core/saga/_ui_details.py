@@ -60,7 +60,8 @@ def needs_operator(record: Record, pivot: str | None) -> bool:
 
     This is not only for the table: `SagaContext.build_report` derives the report's status from it.
     """
-    if pivot and (record.state.is_unresolved or (record.is_pending and record.stands)):
+    awaits_confirmation = record.is_pending and record.stands
+    if pivot and (record.state.is_unresolved or awaits_confirmation):
         return True
     return record.waits is not None and record.settled
 

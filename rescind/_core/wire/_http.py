@@ -189,7 +189,9 @@ def _note_core_request(request: Any) -> SentRequest | None:
 
 def _note_core_error(sent: SentRequest | None, error: Exception) -> None:
     if sent and type(error).__name__ in ("ConnectionNotAvailable", "LocalProtocolError"):  # it was not sent
-        sent.is_write, sent.target_hash, sent.path_hash = False, id(sent), None
+        sent.is_write = False
+        sent.target_hash = id(sent)
+        sent.path_hash = None
 
 
 def _wrap_handle_request(handle: Method) -> Method:

@@ -219,7 +219,8 @@ def _classify(state: ForwardState, error: Exception, attempt: AttemptContext) ->
             state, evidence, earlier_write
         )
     if withdrawn_by:
-        evidence, earlier_write = UNKNOWN.after(evidence.retry_after), None
+        evidence = UNKNOWN.after(evidence.retry_after)
+        earlier_write = None
 
     if error is attempt.interceptor_error:  # the interceptor never passed the call on
         evidence = dataclasses.replace(evidence, nothing_happened=True)
@@ -439,6 +440,7 @@ def _build_call_error(
     is_listed = state.kind.is_rejection(failed.error)
     final_state = RetryState.NON_RETRYABLE_FAILURE if is_listed else None
     is_listed_as_final = failed.is_definite and state.kind.rejects_non_retryable
+    is_declared_decline = is_listed or is_listed_as_final or isinstance(failed.error, Refused)
     # A classifier calls both a declined card and a missing permission final, so the status tells them apart.
     is_declined_payment = not classified.evidence.try_again and 402 in find_statuses(failed.error)
     return _failures.to_application_error(
@@ -450,8 +452,5 @@ def _build_call_error(
         definite=failed.is_definite and not state.repeats_found_effect,
         retry_state=RetryState.TIMEOUT if failed.is_out_of_time else final_state,
         requests=state.doubtful_requests,
-        is_decline=is_listed
-        or is_listed_as_final
-        or is_declined_payment
-        or isinstance(failed.error, Refused),
+        is_decline=is_declared_decline or is_declined_payment,
     )
