@@ -8,11 +8,12 @@ from temporalio.client import WorkflowUpdateFailedError
 from rescind import Outcome, RecordState, SagaState
 from rescind._core.contract._errors import get_cause_message
 from rescind._core.protocol._saga_activities import STATE_ATTRIBUTE
+from rescind._core.protocol._system_workflows import REFRESH_SIGNAL
 from rescind.reconciliation import Answer, Severity, ensure_reconciliation
 from tests.rescind.alerts.pager import SlowChannel
 from tests.rescind.reconciliation.driver import B, ReconciliationDriver
 from tests.rescind.recovery.staged import open_stage
-from tests.rescind.sagas import until
+from tests.rescind.sagas import eventually, hold_ledger_call, until
 from tests.rescind.toy_world import MAKE_BLIND, TELL_WORLD, World
 
 
@@ -52,6 +53,32 @@ async def test_failing_compensation_alerts_and_operator_retry_undoes_it(
     assert (said["who"], said["verdict"], said["note"]) == ("anna", "retry", "the provider is back")
     last = (await desk.alerts(handle, 2))[-1]
     assert (last.number, last.headline) == (0, f"{handle.id}: all resolved")
+
+
+async def test_retry_that_fails_during_a_refresh_neither_closes_the_step_nor_alerts_again(
+    desk: ReconciliationDriver, world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The ledger does not list a step during its retry, and that answer can arrive after the retry has ended."""
+    handle = await desk.leave_unresolved(world, b=["conflict", "held"])
+    await desk.alerts(handle, 1)
+    retry = asyncio.create_task(desk.send_action(handle, "retry", B))
+    await eventually(lambda: world.log.count("unmake b") == 2)
+    was_read, may_answer = hold_ledger_call(monkeypatch, "open_effects")
+    await desk.reconciliation(handle).signal(REFRESH_SIGNAL)
+    await was_read.wait()
+
+    world.things["b"] = "another owner"
+    world.release("unmake b")
+    assert (await retry).state is RecordState.STUCK
+    was_read_again, may_answer_again = hold_ledger_call(monkeypatch, "open_effects")
+    may_answer.set()
+    await was_read_again.wait()
+    assert await desk.list_unresolved_steps(handle) == [B]
+
+    may_answer_again.set()
+    await desk.send_action(handle, "waive", B, note="they keep it")
+    await desk.wait_until_closed(handle)
+    assert [alert.number for alert in await desk.alerts(handle, 2)] == [1, 0]
 
 
 async def test_alert_outlasts_an_outage_and_is_followed_by_the_all_clear(

@@ -1,5 +1,6 @@
 """Runs of 0.12.0."""
 
+from tests.compat.patches import scenario_failed_retry as retry
 from tests.compat.patches import scenario_long_task, scenario_waiting_step
 from tests.compat.patches import scenario_omitted_arguments as arguments
 from tests.compat.patches import scenario_once_takeover as once
@@ -12,6 +13,7 @@ SCENARIOS = {
     ),
     "rescind-undoes-failed-steps": Scenario(scenario_waiting_step.WithdrawZone),
     "rescind-raises-takeover-on-entry": Scenario(once.GrantOnce, drive=once.undo_and_reset),
+    "rescind-rereads-after-failed-retry": Scenario(retry.ReturnFullLocker, drive=retry.retry_during_read),
 }
 TOOLS = []
 ACTIVITIES = [
@@ -19,4 +21,5 @@ ACTIVITIES = [
     *scenario_long_task.ACTIVITIES,
     *scenario_waiting_step.ACTIVITIES,
     *once.ACTIVITIES,
+    *retry.ACTIVITIES,
 ]
