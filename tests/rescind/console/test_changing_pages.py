@@ -28,7 +28,7 @@ from tests.rescind.console.test_browser import DESKTOP, PHONE, browser, check_la
 from tests.rescind.console.workflows import RunSteps
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.sagas import Sagas, eventually, until
-from tests.rescind.toy_world import TOOLS, World
+from tests.rescind.toy_world import MAKE_THING, TOOLS, World
 from tests.support.application import LEDGER_LOGIN
 from tests.support.commands import invoke_async
 from tests.support.databases import create_database
@@ -61,6 +61,8 @@ async def site(stack_environment: dict[str, str]) -> AsyncIterator[Site]:
 async def page(site: Site, browser: Browser, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Page]:
     for module in ("_app", "_cases", "_lists", "_pages"):
         monkeypatch.setattr(f"rescind.console.{module}.REFRESH_SECONDS", 1)
+    for limit in ("timeout", "undo_timeout"):  # a call is held for as long as the browser needs
+        monkeypatch.setitem(vars(MAKE_THING), limit, timedelta(minutes=10))
     async with await browser.new_page(
         base_url=site.config.url, ignore_https_errors=True, **DESKTOP
     ) as opened:
