@@ -22,8 +22,6 @@ from tests.support.containers import ENGINE_SETTING, none_stays
 from tests.support.forked import kill_on_exit, read_until, start
 from tests.support.stack_fixture import fresh_stack
 
-pytestmark = pytest.mark.timeout(600)
-
 
 def demo(directory: Path, *args: str, **settings: str) -> AbstractContextManager[subprocess.Popen[str]]:
     """The demo as a process; killed at the end if it still runs."""

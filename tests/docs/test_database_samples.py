@@ -81,7 +81,6 @@ def test_django_view_sells_the_last_item_and_rolls_back_the_next_order(project: 
     assert (output.strip(), rows) == ("[200, 422]", [(0, 1)])
 
 
-@pytest.mark.timeout(600)
 def test_django_project_passes_check_saga_on_its_test_database(project: Path, shop) -> None:
     """Django also fails if a connection of the worker keeps it from dropping that database."""
     output = run_python(project, shop, "-m", "django", "test", "--noinput")
@@ -89,7 +88,6 @@ def test_django_project_passes_check_saga_on_its_test_database(project: Path, sh
     assert "Found 3 test(s)" in output
 
 
-@pytest.mark.timeout(600)
 def test_step_with_its_key_in_a_unique_column_passes_check_saga_on_sqlite(tmp_path: Path) -> None:
     write_files("docs/recipes.md", tmp_path)
     (tmp_path / "test_bookings.py").write_text(CHECK_BOOKING)
@@ -140,7 +138,6 @@ async def test_name_is_reserved_until_its_database_is_gone(rescind_test_ledger, 
 """
 
 
-@pytest.mark.timeout(600)
 def test_tenant_keeps_its_name_while_its_database_cannot_be_dropped(tmp_path: Path) -> None:
     """Each compensation gets one attempt, which saves two minutes of retries."""
     write_files("docs/get-or-create.md", tmp_path)

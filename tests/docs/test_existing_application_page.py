@@ -10,7 +10,7 @@ from tests.docs.pages import find_blocks, run_pytest, text, write_files
 from tests.docs.test_testing_page import assert_shown
 from tests.support.stack_fixture import server_binary_variables
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.release
 PAGE = "docs/existing-application.md"
 ASYNCIO = [
     *("-o", "asyncio_mode=auto"),

@@ -26,8 +26,6 @@ from tests.support.application import Application
 from tests.support.forked import kill_on_exit, read_until, start
 from tests.support.stack_fixture import server_binary_variables
 
-pytestmark = pytest.mark.timeout(600)
-
 RUNNING, _, TESTING = NEW_WORKFLOW.partition("### Test it")
 PLAIN_WORKFLOW = """
 from temporalio.exceptions import ApplicationError

@@ -90,7 +90,6 @@ def test_invoice_is_sent_after_approval(project: Path, stack_environment: dict[s
 
 
 @pytest.mark.release
-@pytest.mark.timeout(600)
 def test_provider_declarations_pass_conformance_checks(tmp_path: Path) -> None:
     write_files("docs/providers.md", tmp_path)
     (tmp_path / "test_quirks.py").write_text(text("tests/docs/scenarios/quirks.py"))

@@ -87,7 +87,6 @@ def test_sales_print_shown_output(project: Path, stack_environment: dict[str, st
 
 
 @pytest.mark.release
-@pytest.mark.timeout(600)
 def test_sale_passes_check_saga(tmp_path: Path) -> None:
     write_files(PAGE, tmp_path)
     process = run_pytest(tmp_path, *TEST_COMMAND.split()[1:])
@@ -98,7 +97,6 @@ def test_sale_passes_check_saga(tmp_path: Path) -> None:
 
 
 @pytest.mark.release
-@pytest.mark.timeout(600)
 def test_sale_with_an_email_after_its_commit_passes_check_saga(tmp_path: Path) -> None:
     """docs/send.md describes this change in prose."""
     write_files(PAGE, tmp_path)

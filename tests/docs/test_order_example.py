@@ -252,7 +252,6 @@ def test_demo_runs_same_code_as_generated_project(name: str) -> None:
     assert parse(f"demo/orders/{name}.py") == parse(f"rescind/cli/project/{name}.py.txt")
 
 
-@pytest.mark.timeout(600)
 def test_route_cancels_a_completed_order_and_reports_only_a_refund_that_was_made(tmp_path: Path) -> None:
     write_project(tmp_path)
     write_files("docs/recipes.md", tmp_path)

@@ -164,7 +164,6 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
         yield Shell(tmp_path, addresses, alerts, cleanup)
 
 
-@pytest.mark.timeout(600)
 def test_deployed_sale_alerts_the_pager_and_is_resumed(shell: Shell) -> None:
     shell.follow(DEPLOYMENT)
     assert "rescind resume" in shell.wait_for_alert("account is frozen")[0]["text"]
@@ -172,7 +171,6 @@ def test_deployed_sale_alerts_the_pager_and_is_resumed(shell: Shell) -> None:
     assert shell.read_states("sale-54") == ["applied", "applied", "absent", "applied"]  # one payout
 
 
-@pytest.mark.timeout(600)
 def test_production_worker_ships_an_order_and_finishes_its_step_on_sigterm(shell: Shell) -> None:
     wait_for_file = "while not Path('respond').exists(): time.sleep(0.05)"
     replace_text(shell.project / "shop.py", "time.sleep(15)", wait_for_file)

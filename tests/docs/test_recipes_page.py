@@ -172,7 +172,6 @@ class MoveThenFail:
 
 
 @pytest.mark.release
-@pytest.mark.timeout(600)
 def test_sample_steps_work_in_generated_project(tmp_path: Path) -> None:
     """The decision is the one that the page shows."""
     write_project(tmp_path)

@@ -250,7 +250,6 @@ async def test_other_services(check, rescind_test_temporal):
 
 
 @pytest.mark.release
-@pytest.mark.timeout(300)
 @pytest.mark.parametrize("selection", ["not fallback and not services", "fallback", "services"])
 def test_guide_workflows_pass_check_saga(tmp_path, selection):
     """Every run passes. The two faults that mostly wait are injected only with RESCIND_SOAK."""

@@ -27,8 +27,6 @@ from tests.support.containers import ENGINE_SETTING, none_stays
 from tests.support.forked import kill_on_exit, read_until, run, start
 from tests.support.stack_fixture import server_binary_variables
 
-pytestmark = pytest.mark.timeout(600)
-
 EXIT_CODES = {
     "demo agent red --image": 1,
     "order --order O-1001": 1,

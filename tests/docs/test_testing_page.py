@@ -9,7 +9,6 @@ import pytest
 from rescind.testing import CertifiedGrade, Fault, Law, check_tool, own_database, read_certificates
 from tests.docs.pages import find_blocks, replace_text, run_pytest, write_files, write_project
 
-pytestmark = pytest.mark.timeout(300)  # the samples start their own PostgreSQL
 PAGE = "docs/testing.md"
 
 

@@ -70,7 +70,6 @@ def test_workers_get_the_requested_engine_or_an_impossible_one(stack) -> None:
 
 
 @needs_engine
-@pytest.mark.timeout(600)
 def test_directory_with_docker_steps_says_how_to_continue_and_that_works(tmp_path: Path, monkeypatch) -> None:
     name = f"kept{os.getpid()}"
 

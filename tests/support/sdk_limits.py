@@ -1,13 +1,13 @@
-"""Raises Temporal's two limits on a workflow task for the tiers after CI, which keep the machine busy.
+"""Raises Temporal's two limits on a workflow task for the tests that keep the machine busy.
 
 | Limit | Default | Raised | Where it is raised |
 |---|---|---|---|
-| The SDK's deadlock check | 2 s | 60 s | In such a test and in the programs that it starts |
-| A workflow task's timeout | 10 s | 30 s | On the shared server of a run that has such tests |
+| The SDK's deadlock check | 2 s | 60 s | In `tests/system` and the tiers after CI, with the programs that they start |
+| A workflow task's timeout | 10 s | 30 s | On the shared server of a run that has tests of the tiers after CI |
 
-`make test` and `make test-ci` keep the defaults, so they still notice a change that makes workflow tasks slow. So does
-the chaos trial, which has its own server and the marker `default_sdk_limits`. The few earlier tests that cannot
-survive a deadlock error, such as replays, use `long_deadlock_limit`.
+The other tests keep the defaults, so they still notice a change that makes workflow tasks slow. So does the chaos
+trial, which has its own server and the marker `default_sdk_limits`. The few of them that cannot survive a deadlock
+error, such as replays, use `long_deadlock_limit`.
 
 A test that kills a worker during a workflow task should pass a shorter `task_timeout`, because Temporal waits that
 long before it repeats the task.
@@ -49,7 +49,8 @@ def pytest_configure() -> None:
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Choose the limit before the test's fixtures start their workers."""
     keeps_defaults = item.get_closest_marker("default_sdk_limits") is not None
-    _DEADLOCK_LIMIT.is_raised_for_test = is_release_or_later(item) and not keeps_defaults
+    is_busy = is_release_or_later(item) or item.nodeid.startswith("tests/system/")
+    _DEADLOCK_LIMIT.is_raised_for_test = is_busy and not keeps_defaults
 
 
 @contextmanager

@@ -52,7 +52,6 @@ def test_short_run_reports_wrong_verdicts_only_for_control():
 
 
 @pytest.mark.trial
-@pytest.mark.timeout(600)
 def test_lost_undo_response_is_verified_or_alerts_without_undoes_remainder():
     """The command lists wrong and avoidable verdicts, and only alerts are allowed. A lookup avoids a stuck step."""
     command = [sys.executable, "-m", "benchmarks.undo", "--show", "--only", "rescind_no_repeat"]

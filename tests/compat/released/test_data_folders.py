@@ -32,7 +32,6 @@ __all__ = ["long_deadlines"]
 
 pytestmark = [
     pytest.mark.release,
-    pytest.mark.timeout(600),
     pytest.mark.parametrize("release", list_releases("fake_services.zip")),
 ]
 

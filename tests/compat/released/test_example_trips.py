@@ -39,7 +39,7 @@ __all__ = ["sandbox"]
 
 server = define_server("module")
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.release
 
 
 RELEASES = list_releases("application.zip")

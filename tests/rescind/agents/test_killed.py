@@ -20,7 +20,7 @@ from tests.rescind.toy_world import WORLDS, Behaviour, World
 from tests.support.forked import kill_on_exit, start
 from tests.system.model.remote_state import served
 
-pytestmark = [pytest.mark.trial, pytest.mark.timeout(500)]
+pytestmark = pytest.mark.trial
 
 
 @dataclass

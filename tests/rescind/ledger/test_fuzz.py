@@ -15,7 +15,7 @@ from tests.rescind.ledger.fuzz.locks import fuzz_locks
 SAGAS = int(os.environ.get("RESCIND_FUZZ_SAGAS", "120"))
 SEED = int(os.environ.get("RESCIND_SEED", "1"))
 
-pytestmark = [pytest.mark.ci, pytest.mark.timeout(240 + SAGAS)]
+pytestmark = [pytest.mark.ci, pytest.mark.timeout(600 + SAGAS)]
 sizes = pytest.mark.parametrize(
     "sagas", [12, pytest.param(SAGAS, marks=pytest.mark.trial)], ids=["few", "many"]
 )

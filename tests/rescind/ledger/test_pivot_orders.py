@@ -14,7 +14,7 @@ from tests.rescind.ledger.orders import sibling_models as siblings
 from tests.rescind.ledger.orders.pivot_search import Model, PivotSearch
 from tests.support.exemptions import count_exemptions
 
-pytestmark = [pytest.mark.ci, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.ci
 
 AROUND, PAST = models.AROUND_THE_PIVOT, models.PAST_THE_PIVOT
 KEYED, NUMBERED = siblings.EXPLICIT_KEY, siblings.GENERATED_KEY

@@ -13,7 +13,7 @@ from tests.rescind.recovery.deployment import Deployment, list_charges, resume, 
 from tests.rescind.sagas import Handle, eventually, until
 from tests.support.postgres_cluster import run_replicated_ledger
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.release
 
 
 async def _wait_for_retry(order: Handle) -> None:

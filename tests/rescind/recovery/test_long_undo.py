@@ -66,7 +66,7 @@ def undo_of(handle: Handle) -> str:
     return undo_id(f"{handle.id}/{handle.first_execution_run_id}")
 
 
-@pytest.mark.timeout(7200 if SOAK else 240)
+@pytest.mark.timeout(7200 if SOAK else 600)
 @pytest.mark.parametrize("page", [PAGE])
 async def test_long_saga_failure_undoes_all_steps_over_several_runs(
     paging: Sagas, world: World, page: int

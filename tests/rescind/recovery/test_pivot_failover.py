@@ -35,7 +35,7 @@ from tests.rescind.sagas import eventually, get_undone_things, until, until_call
 from tests.rescind.toy_world import TOOLS, WORLDS, MakeThing, Thing, World
 from tests.support.postgres_cluster import run_replicated_ledger
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.release
 
 KEYS = f"one:{base64.b64encode(bytes(range(32))).decode()} digest:{base64.b64encode(bytes(32)).decode()}"
 HOLD, BILL = firm_step("hold"), firm_step("bill")

@@ -23,7 +23,7 @@ from tests.rescind.toy_world import World
 
 __all__ = ["site"]
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.release
 
 ENDINGS = {"commit": [COMMIT], "fail": [FAIL], "declined": [firm_step("bill"), COMMIT], "terminate": []}
 

@@ -269,7 +269,6 @@ async def _read_details(shop: Deployment, order: Handle) -> list[str | None]:
 
 
 @pytest.mark.trial
-@pytest.mark.timeout(400)
 async def test_pinned_steps_are_undone_by_their_version_until_it_has_no_workers(
     stack_environment: dict[str, str],
     ledger_dsn: str,
@@ -340,7 +339,6 @@ async def test_pinned_steps_are_undone_by_their_version_until_it_has_no_workers(
 
 
 @pytest.mark.trial
-@pytest.mark.timeout(400)
 async def test_steps_go_to_the_current_version_from_a_pinned_parent_or_a_retired_activity_worker(
     stack_environment: dict[str, str],
     ledger_dsn: str,
@@ -376,7 +374,6 @@ async def test_steps_go_to_the_current_version_from_a_pinned_parent_or_a_retired
 
 
 @pytest.mark.trial
-@pytest.mark.timeout(400)
 async def test_undo_waiting_for_a_stopped_current_version_moves_to_the_steps_own(
     stack_environment: dict[str, str],
     ledger_dsn: str,
@@ -407,7 +404,6 @@ async def test_undo_waiting_for_a_stopped_current_version_moves_to_the_steps_own
 
 
 @pytest.mark.ci
-@pytest.mark.timeout(400)
 @pytest.mark.usefixtures("expired")
 @pytest.mark.parametrize("may_describe", [True, pytest.param(False, marks=pytest.mark.trial)])
 async def test_pinned_parent_sends_an_upgraded_childs_step_to_the_newer_version(

@@ -20,6 +20,7 @@ from tests.docs.pages import replace_text
 from tests.rescind.namespaces import new_namespace
 from tests.rescind.sagas import until
 from tests.support.forked import kill_on_exit, read_until, start
+from tests.support.sdk_limits import add_deadlock_limit, long_deadlock_limit
 
 STEPS = """
 from temporalio import activity
@@ -65,8 +66,10 @@ class Shop:
 
     def run(self, *arguments):
         command = [sys.executable, *arguments]
+        with long_deadlock_limit():  # a replayer does not retry a task
+            environment = add_deadlock_limit(self.environment)
         return subprocess.run(
-            command, cwd=self.folder, env=self.environment, capture_output=True, text=True, check=False
+            command, cwd=self.folder, env=environment, capture_output=True, text=True, check=False
         )
 
     def replay(self, *arguments):

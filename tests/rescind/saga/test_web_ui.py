@@ -30,7 +30,6 @@ OPTIONS = (
 pytestmark = [
     pytest.mark.release,
     pytest.mark.skipif(CHROMIUM is None, reason="no chromium program on the PATH"),
-    pytest.mark.timeout(480),
 ]
 PATIENCE_MS = 180_000  # beside other tests on two cores, the Web UI can take a minute to load
 expect.set_options(timeout=PATIENCE_MS)

@@ -63,7 +63,6 @@ async def settled(sagas: Sagas, handle: Handle, look: Look) -> SagaState | None:
         await asyncio.sleep(0.5)
 
 
-@pytest.mark.timeout(600)
 async def test_terminated_at_random_points(sagas: Sagas, look: Look) -> None:
     """The world is as before each of them, or as after it where Temporal says COMPLETED; nothing happened twice."""
     dice, ends = random.Random(SEED), Counter[str]()

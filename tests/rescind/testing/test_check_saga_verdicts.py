@@ -10,7 +10,7 @@ from temporalio.worker import Worker
 from rescind.testing import Fault, RunVerdict, SagaNotTried
 from tests.rescind.testing.scripted import ACTIVITIES, DynamicScripted, Scripted, read_order
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.release
 
 SILENT, DIFFERENT = RunVerdict.SILENT, RunVerdict.DIFFERENT
 QUICK_FAULTS = [

@@ -2,12 +2,8 @@
 
 import uuid
 
-import pytest
-
 from rescind.testing import Fault
 from tests.rescind.testing.http_checkout import PAYMENTS, PayOverHttp, pay_by_card, repay_card
-
-pytestmark = pytest.mark.timeout(300)
 
 
 async def test_step_with_a_classifier_passes_without_a_warning(check_rescind_saga):

@@ -71,7 +71,6 @@ class Imap(socketserver.StreamRequestHandler):
 
 
 @pytest.mark.trial
-@pytest.mark.timeout(600)
 def test_certifying_mail_server_via_imap_matches_stored_report(
     stack_environment: dict[str, str], tmp_path: Path
 ) -> None:
@@ -95,7 +94,6 @@ def test_certifying_mail_server_via_imap_matches_stored_report(
 
 
 @pytest.mark.one_case
-@pytest.mark.timeout(600)
 @pytest.mark.parametrize("what", ["stripe", "git", "s3.create_bucket", "ecs", "ec2"])
 def test_certifying_account_matches_report_and_keeps_other_resources(
     what: str, stack_environment: dict[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -14,8 +14,6 @@ from tests.system.matrix.cells import Cell, Step, Trouble
 from tests.system.matrix.resources import Places, places_of
 from tests.system.matrix.run import judge_all, run_cells
 
-pytestmark = pytest.mark.timeout(300)
-
 
 def _branch(places: Places, cell: Cell) -> None:
     repository = places.repositories[cell.name]

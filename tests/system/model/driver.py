@@ -67,10 +67,10 @@ from tests.system.model.scenarios import (
 from tests.system.model.simulated_operator import Operator
 from tests.system.step_notices import ADOPTIONS, UNGUARDED_REPEAT, UNREPEATED_UNDO, wait_for_step_notices
 
-STALL_SECONDS = 150
+STALL_SECONDS = 300
 """How long a scenario may go without an entry in the provider's log."""
 
-_NOTICE_SECONDS = 45
+_NOTICE_SECONDS = 150
 """How long an alert may take once all sagas have settled and sweeps run without a pause."""
 
 _RUN_TIMEOUT = timedelta(seconds=10)

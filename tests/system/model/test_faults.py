@@ -20,7 +20,7 @@ from tests.system.model.scenarios import (
     UndoFault,
 )
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.release
 
 _KIND_BY_FAULT: dict[str, StepKind] = {"stop iteration": "threaded", "circular cause": "no_lookup"}
 

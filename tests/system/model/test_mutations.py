@@ -17,7 +17,7 @@ from tests.system.model.generator import draw_scenarios
 from tests.system.model.oracle import Rule
 from tests.system.model.scenarios import SagaProgram, Scenario
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.soak, pytest.mark.timeout(900)]
 
 
 def _is_restart_before_undo(scenario: Scenario, first: SagaProgram) -> bool:

@@ -18,7 +18,7 @@ from tests.system.model.scenarios import (
     Work,
 )
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.release
 
 
 async def test_saga_with_failover_after_remote_step_is_undone(stack: Description, tmp_path: Path) -> None:

@@ -15,8 +15,6 @@ from tests.system.model.deployment import run_scenarios
 from tests.system.model.driver import Driver
 from tests.system.model.scenarios import Group, Program, SagaProgram, Scenario, Step, Work, WorkKind
 
-pytestmark = pytest.mark.timeout(600)
-
 
 @dataclass(frozen=True)
 class Case:

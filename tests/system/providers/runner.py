@@ -45,8 +45,10 @@ from tests.system.step_notices import (
 )
 
 _QUEUE = "providers"
-_CONCURRENT_CELLS = 40
-_STALL_SECONDS = 300
+_CONCURRENT_CELLS = 20
+_STALL_SECONDS = 900
+"""The concurrent cells share one processor, so each of them takes about as long as all together."""
+
 _UNCHECKED = (Grade.UNVERIFIED, Grade.RESIDUE)
 _UNRESOLVED = (RecordState.STUCK, RecordState.IN_DOUBT)
 

@@ -35,7 +35,6 @@ async def test_pending_held_and_resumed_steps_read_as_in_the_release(release: st
 
 
 @pytest.mark.release
-@pytest.mark.timeout(600)
 async def test_waiting_and_stopped_sagas_of_a_released_worker_end_as_in_the_release(
     release: str, server: Server, tmp_path: Path
 ) -> None:

@@ -39,7 +39,6 @@ async def test_steps_and_their_facts_read_as_in_the_release(release: str, restor
 
 
 @pytest.mark.release
-@pytest.mark.timeout(600)
 async def test_open_sagas_of_a_released_worker_end_as_in_the_release(
     release: str, server: Server, tmp_path: Path
 ) -> None:

@@ -34,7 +34,6 @@ async def test_sagas_and_their_locks_read_as_in_the_release(release: str, restor
 
 
 @pytest.mark.release
-@pytest.mark.timeout(600)
 async def test_open_work_of_a_released_worker_goes_forward(
     release: str, server: Server, tmp_path: Path
 ) -> None:

@@ -52,7 +52,6 @@ async def test_steps_and_their_facts_read_as_in_the_release(release: str, restor
 
 
 @pytest.mark.release
-@pytest.mark.timeout(600)
 async def test_last_looks_and_the_replan_of_a_released_worker_end_as_in_the_release(
     release: str, server: Server, tmp_path: Path
 ) -> None:

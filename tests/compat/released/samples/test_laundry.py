@@ -31,7 +31,6 @@ async def test_steps_read_as_in_the_release(release: str, restore: Restore) -> N
 
 
 @pytest.mark.release
-@pytest.mark.timeout(600)
 async def test_open_work_of_a_released_worker_ends_as_in_the_release(
     release: str, server: Server, tmp_path: Path
 ) -> None:

@@ -84,7 +84,6 @@ async def test_undo_uses_the_recorded_markers_and_notices_the_purged_one(
 
 
 @pytest.mark.release
-@pytest.mark.timeout(600)
 async def test_decisions_print_the_same_json_fields(release: str, server: Server) -> None:
     with own_temporal() as address:
         session = PantrySession(server, uuid.uuid4().hex, address)

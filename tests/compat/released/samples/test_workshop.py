@@ -97,7 +97,6 @@ async def test_undo_uses_the_recorded_before_images_digests_conflicts_and_reason
 
 
 @pytest.mark.release
-@pytest.mark.timeout(400)
 @pytest.mark.parametrize("is_current", [True, False])
 async def test_pinned_step_is_undone_by_its_recorded_version(
     release: str, restore: Restore, shelves: dict[str, str], is_current: bool, monkeypatch: pytest.MonkeyPatch
@@ -130,7 +129,6 @@ async def test_pinned_step_is_undone_by_its_recorded_version(
 
 
 @pytest.mark.release
-@pytest.mark.timeout(600)
 @pytest.mark.usefixtures("shelves")
 async def test_commands_print_the_same_json_fields(release: str, server: Server) -> None:
     """The whole session runs again, because most commands need a running workflow."""

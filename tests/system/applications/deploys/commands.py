@@ -35,6 +35,8 @@ def locate_in_release(name: str) -> str:
 if __name__ == "__main__":
     for name, value in LONG_DEADLINES.items():
         pytest.MonkeyPatch().setattr(locate_in_release(name), value)
+    if find_spec("rescind._operator._deadlines"):  # a busy worker must not pass for a frozen one
+        pytest.MonkeyPatch().setattr("rescind._operator._deadlines._PERIOD_SECONDS", 150)
     with ThreadingTCPServer(("127.0.0.1", 0), CommandHandler) as server:
         print("listening on", server.server_address[1])  # noqa: T201 - signals readiness
         server.serve_forever()

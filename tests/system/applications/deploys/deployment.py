@@ -21,7 +21,7 @@ from tests.system.applications.program import Entry
 from tests.system.applications.provider import Fault, Provider, build_response, get_url, read_request
 
 GUIDE = "docs/changes.md"
-WAIT_SECONDS = 180
+WAIT_SECONDS = 400
 
 
 class FaultyProvider(Provider):

@@ -27,8 +27,6 @@ from tests.system.matrix.tools.verdict import judge_all
 if TYPE_CHECKING:
     from mypy_boto3_ec2.type_defs import TagSpecificationTypeDef
 
-pytestmark = pytest.mark.timeout(300)
-
 
 async def _status(sandbox: FakeProviders, case: Case) -> None:
     await sandbox.change_order(case.order, "on_hold")

@@ -54,7 +54,6 @@ async def _check_cuts(
     return verdict
 
 
-@pytest.mark.timeout(600)
 async def test_sample_of_cuts_is_repaired_without_harm(
     stack: Description, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
