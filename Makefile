@@ -15,9 +15,10 @@ unexport PYTHONHOME PYTHONPATH PYTHONDONTWRITEBYTECODE
 AREA ?=
 # Exit code 5 means that the folder has no test of the tier.
 IN_AREA = tests/$(AREA) $(if $(AREA),|| [ $$? = 5 ])
-# Each process has its own servers and often waits for them, so there are more processes than cores.
+# Each process has its own servers and often waits for them, so there are more processes than cores. On two cores, a
+# fourth would mostly slow the others down.
 # tests/support/schedule.py gives the heavy files to only two of them.
-PROCESSES ?= 4
+PROCESSES ?= 3
 # RESCIND_SEED repeats an earlier run.
 WITH_NEW_SEED = export RESCIND_SEED=$${RESCIND_SEED:-$$($(BIN)/python -c 'import secrets; print(secrets.randbelow(10**8) + 1)')}; \
   echo "RESCIND_SEED=$$RESCIND_SEED";
@@ -69,8 +70,7 @@ down: $(APP_INSTALLED)
 world: $(APP_INSTALLED)
 	@$(BIN)/python -m embedded world
 
-# tests/README.md describes the tiers. These tests seldom wait, so a fourth set of servers costs more than it saves.
-test: PROCESSES = 3
+# tests/README.md describes the tiers.
 test: test-servers
 	@$(PYTEST) --tier fast
 

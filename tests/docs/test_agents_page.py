@@ -76,7 +76,7 @@ def add_receipts(project: Path) -> None:
     replace_text(project / "toolbox.py", "TOOLS = [", "from receipts import RECEIPT\nTOOLS = [RECEIPT, ")
 
 
-@pytest.mark.release
+@pytest.mark.trial
 @pytest.mark.timeout(900)
 def test_agent_passes_the_pages_fault_test_without_faults_in_model_requests(tmp_path: Path) -> None:
     write_agent_project(tmp_path)
@@ -222,10 +222,9 @@ def reserve_chairs(count: int, project: Path, stack_environment: dict[str, str])
     return endpoint
 
 
-@pytest.mark.release
+@pytest.mark.trial
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(("framework", "turns"), list(zip(FRAMEWORKS, (51, 11, 26), strict=True)))
-@pytest.mark.one_case
 async def test_long_task_commits_and_gives_the_model_minutes_and_a_deadline(
     framework: str, turns: int, project: Path, stack_environment: dict[str, str]
 ) -> None:
@@ -242,17 +241,16 @@ async def test_long_task_commits_and_gives_the_model_minutes_and_a_deadline(
     } == {(600, 1800)}
 
 
-@pytest.mark.release
+@pytest.mark.trial
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("provider", ["anthropic", "gemini", "bedrock"])
-@pytest.mark.one_case
 def test_pydantic_ai_commits_with_another_provider(provider: str, project: Path, stack_environment) -> None:
     write_framework_project(project, "assistant.py")
     replace_text(project / "model.py", "openai:gpt-5.2", MODELS[provider])
     reserve_chairs(1, project, stack_environment)
 
 
-@pytest.mark.release
+@pytest.mark.trial
 @pytest.mark.timeout(900)
 def test_openai_agents_commits_with_chat_completions(project: Path, stack_environment) -> None:
     write_framework_project(project, "with_openai_agents.py")
@@ -264,10 +262,9 @@ def test_openai_agents_commits_with_chat_completions(project: Path, stack_enviro
     assert "messages" in reserve_chairs(1, project, stack_environment).requests[0]
 
 
-@pytest.mark.release
+@pytest.mark.trial
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("provider", ["anthropic", "gemini"])
-@pytest.mark.one_case
 def test_langgraph_asks_another_provider_for_its_outcome(
     provider: str, project: Path, stack_environment
 ) -> None:

@@ -47,6 +47,7 @@ def list_unretried(folder: Path, *patterns: str) -> set[str]:
 
 
 @pytest.mark.parametrize("page", [page for page in PAGES if has_declaration(page) and page not in FRAGMENTS])
+@pytest.mark.one_case
 def test_compensations_of_a_page_are_simply_retried(page: str, tmp_path: Path) -> None:
     # These pages extend the generated project.
     if page in ("docs/agents.md", "docs/agent-frameworks.md", "docs/approvals.md"):

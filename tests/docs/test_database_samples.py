@@ -138,6 +138,7 @@ async def test_name_is_reserved_until_its_database_is_gone(rescind_test_ledger, 
 """
 
 
+@pytest.mark.trial
 def test_tenant_keeps_its_name_while_its_database_cannot_be_dropped(tmp_path: Path) -> None:
     """Each compensation gets one attempt, which saves two minutes of retries."""
     write_files("docs/get-or-create.md", tmp_path)

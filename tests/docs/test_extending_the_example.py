@@ -126,7 +126,7 @@ def terminal(tmp_path: Path) -> Iterator[subprocess.Popen[str]]:
                 os.killpg(shell.pid, signal.SIGKILL)
 
 
-@pytest.mark.release
+@pytest.mark.trial
 async def test_guide_moves_one_service_at_a_time(
     stack: Description, stack_environment: dict[str, str], terminal: subprocess.Popen[str]
 ) -> None:

@@ -261,7 +261,7 @@ def test_route_cancels_a_completed_order_and_reports_only_a_refund_that_was_made
     assert "7 passed" in process.stdout, process.stdout + process.stderr
 
 
-@pytest.mark.release
+@pytest.mark.trial
 @pytest.mark.timeout(900)
 def test_example_over_http_survives_faults_and_duplicate_orders(tmp_path: Path) -> None:
     """The project's own `check_saga` test runs too, with the HTTP recipe for payments and shorter waits."""

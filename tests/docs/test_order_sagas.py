@@ -34,7 +34,7 @@ def find_leftovers(report: SagaCheck) -> dict[Fault, set[str]]:
     return leftovers
 
 
-@pytest.mark.release
+@pytest.mark.trial
 @pytest.mark.usefixtures("isolated_declarations")
 async def test_check_saga_finds_unreported_effects_in_three_of_four_order_sagas(
     tmp_path: Path, stack_environment: dict[str, str], monkeypatch: pytest.MonkeyPatch

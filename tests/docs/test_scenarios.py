@@ -31,6 +31,7 @@ def test_programs_of_the_pivot_guide(tmp_path: Path) -> None:
     assert_scenarios_pass("pivot", tmp_path)
 
 
+@pytest.mark.trial
 def test_webhook_recipes_with_their_pivots(tmp_path: Path) -> None:
     write_files("docs/webhooks.md", tmp_path)
     pivots = re.findall(r"\| `(\w+\.py)` \| `(Saga\(pivot=\w+\))` \|", text("docs/webhooks.md"))

@@ -21,6 +21,7 @@ def assert_tests_pass_without_a_warning(folder: Path) -> None:
 
 
 @pytest.mark.parametrize("page", ["get-or-create", "overwrite", "count", "send"])
+@pytest.mark.one_case
 def test_declaration_passes_check_saga(page: str, tmp_path: Path) -> None:
     write_files(f"docs/{page}.md", tmp_path)
     assert_tests_pass_without_a_warning(tmp_path)
