@@ -1,7 +1,7 @@
 """Sagas change while their pages are open in Chromium, with scripts, in a console without a login."""
 
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack
 from datetime import timedelta
 from pathlib import Path
@@ -39,7 +39,17 @@ FAILURES = ["fail"] * 3
 
 
 @pytest.fixture(scope="module")
-async def site(stack_environment: dict[str, str]) -> AsyncIterator[Site]:
+def long_timeouts() -> Iterator[None]:
+    """Let a call be held for as long as the browser needs. A plugin copies its tools, so this has to precede it."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(vars(MAKE_THING), "quick", False)
+        for limit in ("timeout", "undo_timeout"):
+            patch.setitem(vars(MAKE_THING), limit, timedelta(minutes=10))
+        yield
+
+
+@pytest.fixture(scope="module")
+async def site(stack_environment: dict[str, str], long_timeouts: None) -> AsyncIterator[Site]:
     """Each test leaves no open case, because the start page shows the whole ledger."""
     admin_dsn, dsn = create_database(stack_environment)
     install(admin_dsn, workers=[LEDGER_LOGIN])
@@ -61,8 +71,6 @@ async def site(stack_environment: dict[str, str]) -> AsyncIterator[Site]:
 async def page(site: Site, browser: Browser, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Page]:
     for module in ("_app", "_cases", "_lists", "_pages"):
         monkeypatch.setattr(f"rescind.console.{module}.REFRESH_SECONDS", 1)
-    for limit in ("timeout", "undo_timeout"):  # a call is held for as long as the browser needs
-        monkeypatch.setitem(vars(MAKE_THING), limit, timedelta(minutes=10))
     async with await browser.new_page(
         base_url=site.config.url, ignore_https_errors=True, **DESKTOP
     ) as opened:
