@@ -196,7 +196,7 @@ async def test_programs_differ_only_as_listed(app: App, worker: str, names: set[
 
 def test_manual_lists_exactly_these_differences() -> None:
     lists = (ROOT / "docs/differences.md").read_text().partition("\n## Missed heartbeats")[0]
-    assert sorted(re.findall(r"^- \*\*(.+?)\.\*\* ", lists, re.MULTILINE)) == sorted(DIFFERENCES)
+    assert sorted(re.findall(r"^- \*(.+?)\.\* ", lists, re.MULTILINE)) == sorted(DIFFERENCES)
     assert EXPECTED.keys() <= PROGRAMS.keys()
     assert all(
         (ROOT / "tests/rescind" / path).exists() for path in DIFFERENCES.values() if isinstance(path, str)
