@@ -13,8 +13,7 @@ from pydantic import JsonValue
 from temporalio import activity
 
 from rescind._core.adapters._lookup import parse_baseline
-from rescind._core.adapters._step_kind import get_step_kind
-from rescind._core.contract._models import Call, Repeat, Result
+from rescind._core.contract._models import Call, Result
 from rescind._core.contract._sentences import POSSIBLE_DUPLICATE_MESSAGE
 from rescind._core.contract._tool_names import format_tool_name
 from rescind._core.ledger._errors import LedgerError, LedgerUnavailable
@@ -33,9 +32,10 @@ from rescind._core.worker.forward._forward_state import ForwardState, retry_ledg
 from rescind._core.worker.lookup._fingerprints import compute_fingerprint, detect_fingerprint, is_unchecked_id
 from rescind._core.worker.lookup._late_requests import describe_return
 from rescind._core.worker.lookup._lookup import reject_undone_effect
+from rescind._core.worker.lookup._no_ops import note_lost_change
 from rescind._core.worker.lookup._reused_names import is_checked_after_purge
 from rescind._core.worker.runtime import _failures
-from rescind._core.worker.runtime._attempt import AttemptContext, get_activity_state
+from rescind._core.worker.runtime._attempt import AttemptContext
 from rescind._core.worker.runtime._tool_values import SerializedResult, serialize_result, tag_result_version
 from rescind.evidence._classification import AttemptOutcome
 
@@ -141,9 +141,7 @@ async def record_success(state: ForwardState, applied: AppliedCall) -> StepResul
 async def note_other_attempts(state: ForwardState, result: StepResult) -> StepResult:
     """Add to a no-op what the ledger knows of the step's other attempts, which a repair from the history must also see.
 
-    If an overlapping attempt has reported a change, the step is no longer a no-op. If a lost one only may have made the
-    change, the workflow still sees a no-op, but a `Tool`'s compensation is called and checks for itself. That of an
-    `undoable` activity relies on a baseline, which a repair lacks, so it could remove a record that existed before.
+    If an overlapping attempt has reported a change, the step is no longer a no-op.
     """
     if result.changed or state.attempt_number == 1:
         return result
@@ -152,11 +150,7 @@ async def note_other_attempts(state: ForwardState, result: StepResult) -> StepRe
         return result
     if isinstance(recorded.result, dict) and recorded.result.get("changed") is True:
         return result.model_copy(update={"changed": True})
-    is_unchecked = (
-        bool(recorded.unproven) and state.tool.repeats is Repeat.DEDUPLICATED
-    )  # so no lookup has run
-    if is_unchecked and not get_step_kind(state.tool).keeps_temporal_semantics:
-        get_activity_state().memory.recorded["may_have_changed"] = True
+    note_lost_change(state.tool, recorded)
     return result
 
 

@@ -78,6 +78,7 @@ from rescind._core.worker.lookup._lookup import (
     look_up_outcome,
     read_declaration,
 )
+from rescind._core.worker.lookup._no_ops import note_lost_change
 from rescind._core.worker.lookup._outages import LookupFailed, wait_for_lookup
 from rescind._core.worker.lookup._result_fields import list_result_fields
 from rescind._core.worker.runtime._application_calls import ADAPTED_WRAPPER_ATTRIBUTE, FIND_WRAPPER_ATTRIBUTE
@@ -411,7 +412,10 @@ async def _already_settled_result(
         if verdict.must_undo:
             return StepResult(state=fenced.state, recovered=True, why=verdict.reason)
     serialized = _NO_RESULT if fenced.result is None else serialize_result(tool, fenced.result, stored=True)
-    return _recorded_step_result(fenced, serialized)
+    result = _recorded_step_result(fenced, serialized)
+    if not result.changed:
+        note_lost_change(tool, fenced)
+    return result
 
 
 def _recorded_step_result(fenced: Fenced, serialized: SerializedResult) -> StepResult:
