@@ -225,6 +225,11 @@ class AlertDispatcher:
             await self._send(channel, alert, status.pace.alert_for)
         except ActivityError as error:
             return self._handle_failed_delivery(channel, alert, error)
+        except asyncio.CancelledError:
+            # The activity has ended in this workflow task, and the SDK drops its outcome. The alert may have arrived.
+            if not alert.number or not Patch.CLEAR_CANCELLED_ALERT.is_active():
+                raise
+            self.was_interrupted = True
         finally:
             self._busy_channels.discard(channel)
         self.delivery_errors.pop(channel, None)

@@ -1,6 +1,7 @@
 """What stuck, doubtful and irrevocable effects come to: alerted, answered by people, and closed in the ledger."""
 
 import asyncio
+import uuid
 
 import pytest
 from temporalio.client import WorkflowUpdateFailedError
@@ -10,6 +11,7 @@ from rescind._core.contract._errors import get_cause_message
 from rescind._core.protocol._saga_activities import STATE_ATTRIBUTE
 from rescind._core.protocol._system_workflows import REFRESH_SIGNAL
 from rescind.reconciliation import Answer, Severity, ensure_reconciliation
+from tests.compat.patches.scenario_cancelled_alert import Activities, close_during_alert
 from tests.rescind.alerts.pager import SlowChannel
 from tests.rescind.reconciliation.driver import B, ReconciliationDriver
 from tests.rescind.recovery.staged import open_stage
@@ -79,6 +81,14 @@ async def test_retry_that_fails_during_a_refresh_neither_closes_the_step_nor_ale
     await desk.send_action(handle, "waive", B, note="they keep it")
     await desk.wait_until_closed(handle)
     assert [alert.number for alert in await desk.alerts(handle, 2)] == [1, 0]
+
+
+async def test_alert_that_arrives_as_it_is_cancelled_gets_its_all_clear(
+    stack_environment: dict[str, str],
+) -> None:
+    activities = Activities()
+    await close_during_alert(stack_environment["TEMPORAL_ADDRESS"], str(uuid.uuid4()), activities)
+    assert activities.numbers == {1, 0}
 
 
 async def test_alert_outlasts_an_outage_and_is_followed_by_the_all_clear(

@@ -1,5 +1,6 @@
 """Runs of 0.12.0."""
 
+from tests.compat.patches import scenario_cancelled_alert as alert
 from tests.compat.patches import scenario_failed_retry as retry
 from tests.compat.patches import scenario_long_task, scenario_waiting_step
 from tests.compat.patches import scenario_omitted_arguments as arguments
@@ -14,6 +15,9 @@ SCENARIOS = {
     "rescind-undoes-failed-steps": Scenario(scenario_waiting_step.WithdrawZone),
     "rescind-raises-takeover-on-entry": Scenario(once.GrantOnce, drive=once.undo_and_reset),
     "rescind-rereads-after-failed-retry": Scenario(retry.ReturnFullLocker, drive=retry.retry_during_read),
+    "rescind-clears-cancelled-alert": Scenario(
+        alert.ReconcileWorkflow, run=lambda stage: alert.run_scenario(stage.address, stage.dsn, stage.name)
+    ),
 }
 TOOLS = []
 ACTIVITIES = [
